@@ -22,7 +22,6 @@ use crate::workers::read;
 
 /// The most commands that one client sends. The sum of its increments must fit into 63 bits.
 const COMMANDS_MAX: usize = 30;
-const PIPELINE_MAX: usize = 5;
 
 /// The reply that a command must get.
 #[derive(Debug)]
@@ -59,14 +58,15 @@ impl Client {
         self.commands == COMMANDS_MAX
     }
 
-    /// Sends a pipeline, and returns its commands.
+    /// Sends a pipeline of at most `count` commands, and returns its commands.
     pub(super) fn send(
         &mut self,
+        count: usize,
         conversation: &mut Conversation,
         queues: &mut Queues,
         random: &mut Random,
     ) -> Vec<String> {
-        let count = (1 + random.below(PIPELINE_MAX)).min(COMMANDS_MAX - self.commands);
+        let count = count.min(COMMANDS_MAX - self.commands);
         let send = |_| {
             let (line, expected) = self.draw(queues, random);
             let (words, mut encoded) =

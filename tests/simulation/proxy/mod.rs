@@ -34,7 +34,9 @@ const PROXIES: usize = 2;
 const CLIENTS_PER_PROXY: usize = 3;
 /// It outlasts the faults of a run, so no conversation may time out.
 const TIMEOUT: u64 = 30 * SECOND;
+const PIPELINE_MAX: usize = 5;
 const POLLS_PER_PIPELINE: u64 = 12;
+const POLLS_PER_BURST: u64 = 6;
 const POLLS_PER_DEPARTURE: u64 = 500;
 
 /// All proxies of a run, with their links and clients.
@@ -52,6 +54,8 @@ pub(crate) struct Proxies {
     polls_per_break: u64,
     /// Whether clients leave before their replies. The queue check then tolerates some lost jobs.
     clients_leave: bool,
+    /// Whether the clients of a proxy send single commands together, which may share a log entry.
+    has_bursts: bool,
     next_flood_at: Option<u64>,
 }
 
@@ -103,6 +107,7 @@ impl Proxies {
             former_clients: Vec::new(),
             polls_per_break: random.pick(&[8, 20, 60]),
             clients_leave: plan.seed % 100 == 63,
+            has_bursts: plan.seed % 200 == 105,
             next_flood_at: (plan.seed % 100 == 69).then_some(flood::FLOOD_INTERVAL),
             random,
         }))
@@ -159,8 +164,9 @@ impl Proxies {
             let connection = Connection { client, conversation, stream, must_half_close, has_left };
             proxy.connections.push(connection);
         }
+        let is_burst = self.has_bursts && self.random.one_in(POLLS_PER_BURST);
         for connection in &mut proxy.connections {
-            self.poll_client(world, connection);
+            self.poll_client(world, connection, is_burst);
             self.open_stream(world, connection, proxy.nodes.route(), &mut proxy.links);
             self.poll_stream(world, connection, &proxy.nodes);
             let Connection { client, conversation, .. } = connection;
@@ -172,7 +178,7 @@ impl Proxies {
         }
     }
 
-    fn poll_client(&mut self, world: &mut World, connection: &mut Connection) {
+    fn poll_client(&mut self, world: &mut World, connection: &mut Connection, is_burst: bool) {
         let Connection { client, conversation, has_left, .. } = connection;
         let (random, may_send) = (&mut self.random, world.chaos && !client.has_sent_all());
         if *has_left {
@@ -184,8 +190,11 @@ impl Proxies {
             conversation.abandon();
         } else if *has_left {
             conversation.end_input(world.now / MS);
-        } else if may_send && random.one_in(POLLS_PER_PIPELINE) {
-            let sent = client.send(conversation, &mut world.checks.queues, random);
+        } else if may_send && is_burst && !client.is_waiting()
+            || may_send && !self.has_bursts && random.one_in(POLLS_PER_PIPELINE)
+        {
+            let count = if is_burst { 1 } else { 1 + random.below(PIPELINE_MAX) };
+            let sent = client.send(count, conversation, &mut world.checks.queues, random);
             let text = || format!("{} sends {sent:?}", client.name);
             world.trace.note(world.now, &[0xd0, sent.len() as u64], text);
         }
