@@ -137,6 +137,8 @@ struct Cache {
     /// The connection that receives the invalidations, with REDIRECT.
     target: Option<Resp>,
     options: &'static str,
+    has_proxies: bool,
+    /// A proxy that moves cannot name the keys of a broadcast client, or those that a script read.
     may_lose_all_keys: bool,
     key: String,
     is_invalidated: bool,
@@ -146,6 +148,7 @@ impl Cache {
     /// Sends commands, and returns their replies. Notes the invalidations among them.
     fn ask(&mut self, commands: &str, asks_target: bool) -> Result<Vec<Value>, End> {
         let is_redirected = self.target.is_some();
+        self.may_lose_all_keys |= self.has_proxies && commands.contains("EVAL");
         let resp = self.target.as_mut().filter(|_| asks_target).unwrap_or(&mut self.resp);
         let (mut request, mut replies) = (Vec::new(), Vec::new());
         commands.split(';').for_each(|it| encode(&Vec::from_iter(it.split(' ')), &mut request));
@@ -245,8 +248,15 @@ impl Client {
         }
         let key = self.prefix.clone();
         let may_lose_all_keys = has_proxies && options == " BCAST PREFIX";
-        let mut cache =
-            Cache { resp, target, options, may_lose_all_keys, key, is_invalidated: false };
+        let mut cache = Cache {
+            resp,
+            target,
+            options,
+            has_proxies,
+            may_lose_all_keys,
+            key,
+            is_invalidated: false,
+        };
         let commands = format!("READONLY;CLIENT TRACKING ON{options}{argument}");
         let replies = cache.ask(&commands, false).ok()?;
         (!replies[1].is_error()).then_some(cache)
