@@ -19,18 +19,46 @@ pub(crate) struct CachedKeys {
     keys: BTreeSet<Box<[u8]>>,
     pub(crate) bytes: usize,
     may_have_any_key: bool,
+    opt_in: OptIn,
+}
+
+/// The reach of CLIENT CACHING: the next command other than CLIENT, or the next transaction.
+#[derive(Debug, Default)]
+struct OptIn {
+    is_pending: bool,
+    is_in_multi: bool,
+}
+
+impl OptIn {
+    /// Follows a command, and returns whether CLIENT CACHING may apply to it.
+    fn next(&mut self, name: &str, args: &[&[u8]]) -> bool {
+        let applies = self.is_pending;
+        match name {
+            "client" => {
+                self.is_pending |=
+                    args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"caching"));
+            }
+            "multi" => self.is_in_multi = true,
+            "exec" | "discard" | "reset" => *self = Self::default(),
+            _ => self.is_pending &= self.is_in_multi,
+        }
+        applies
+    }
 }
 
 impl CachedKeys {
-    /// Adds the keys that an encoded command reads.
-    pub(crate) fn add(&mut self, command: &[u8]) {
+    /// Adds the keys that an encoded command reads. `opts_in` tells whether the client caches only
+    /// after CLIENT CACHING.
+    pub(crate) fn add(&mut self, command: &[u8], opts_in: impl FnOnce() -> bool) {
         let words = Vec::from_iter(strings(command));
         let Some((name, args)) = words.split_first().filter(|_| !self.may_have_any_key) else {
             return;
         };
         let spec = lookup(name);
+        let has_opted_in = self.opt_in.next(spec.map_or("", |it| it.name), args);
         // A script may read keys that it does not declare, and the node tracks those too.
-        if spec.is_some_and(|it| it.is_scripting() && it.subcommands.is_empty()) {
+        let is_script = spec.is_some_and(|it| it.is_scripting() && it.subcommands.is_empty());
+        if is_script && (has_opted_in || !opts_in()) {
             return self.add_all();
         }
         let spec = spec.filter(|it| Access::may_read(it) && it.accepts(args.len()));

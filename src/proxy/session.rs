@@ -14,6 +14,8 @@ use crate::values::strings;
 
 /// A longer transaction cannot move. It is above the default limit of a node.
 const JOURNAL_BYTES_MAX: usize = 64 << 20;
+/// The words with which a node describes the OPTIN mode in [`SessionState::script`].
+const OPT_IN: &[u8] = b"TRACKING\r\n$2\r\nON\r\n$5\r\nOPTIN\r\n";
 
 /// The commands since the last state that was not [open](SessionState::IS_OPEN).
 #[derive(Debug, Default)]
@@ -104,7 +106,11 @@ impl Session {
         if self.state().has(SessionState::TRACKS_PREFIXES) {
             self.cache.add_all();
         } else if self.state().has(SessionState::TRACKS_KEYS) {
-            commands.for_each(|command| self.cache.add(command));
+            let mut cache = std::mem::take(&mut self.cache);
+            let script = &self.state().script;
+            let opts_in = || script.windows(OPT_IN.len()).any(|it| it == OPT_IN);
+            commands.for_each(|command| cache.add(command, opts_in));
+            self.cache = cache;
         }
     }
 

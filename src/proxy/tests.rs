@@ -406,6 +406,24 @@ fn lost_stream_invalidates_all_keys_after_a_script() {
     assert_eq!(script.answer(""), ">2|$10|invalidate|_|");
 }
 
+#[test]
+fn script_of_an_opt_in_client_invalidates_all_keys_only_if_it_may_be_cached() {
+    let restore = "*4|$6|CLIENT|$8|TRACKING|$2|ON|$5|OPTIN|";
+    let state = format!("@state {} 16 0 0 1|{restore}", restore.replace('|', "\r\n").len());
+    for (lines, is_cached) in [
+        ("CLIENT CACHING YES; MULTI; PING; EXEC; EVAL x 0", false),
+        ("CLIENT CACHING YES; PING; EVAL x 0", false),
+        ("CLIENT CACHING YES; CLIENT ID; EVAL x 0", true),
+        ("CLIENT CACHING YES; MULTI; PING; EVAL x 0; EXEC", true),
+    ] {
+        let (mut script, count) = (Script::new(), lines.split("; ").count());
+        script.send(lines);
+        script.answer(&format!("{}{state}@end {count}|", "+OK|".repeat(count)));
+        script.conversation.disconnect(0);
+        assert_eq!(script.answer("") == ">2|$10|invalidate|_|", is_cached, "{lines}");
+    }
+}
+
 /// Three nodes, named by their ports. Only the first is a seed.
 struct Probes {
     nodes: Nodes,
