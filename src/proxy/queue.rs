@@ -13,7 +13,7 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// An empty queue keeps at most this much memory for the bytes, and for the list of its commands.
 pub(crate) const IDLE_BYTES_MAX: usize = 2 << 10;
 
-/// What the proxy must know of a command.
+/// The class of a command, which decides how the proxy groups and follows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// It runs in the store.

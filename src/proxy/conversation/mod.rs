@@ -51,7 +51,7 @@ pub enum Ending {
     Broken(&'static str),
 }
 
-/// What the caller must do with the stream, after it has sent [`Conversation::to_node`].
+/// The action that the caller must take on the stream, once it has sent [`Conversation::to_node`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamAction {
     Keep,

@@ -1,4 +1,4 @@
-//! What the clients of a proxy share, which is a link and log entries, and what they do not.
+//! The clients of a proxy share a link and log entries, but each keeps its identity and replies.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

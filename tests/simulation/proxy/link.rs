@@ -23,7 +23,7 @@ pub(super) struct Wire {
     /// The streams that the node serves.
     pub(super) streams: BTreeMap<StreamId, Stream>,
     next_tick_at: u64,
-    /// What the node will still get of a link that the proxy has given up.
+    /// The input that the node will still get after the proxy has given up the link.
     remains: Remains,
 }
 
