@@ -21,7 +21,7 @@ mod store;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
-use raftkv_replica::timeline::choice::supersedes;
+use raftkv_replica::timeline::choice::{Kinship, supersedes};
 use raftkv_storage::types::ClusterId;
 
 pub use backups::object::{
@@ -115,12 +115,13 @@ impl Archive {
     pub fn choose(&self, cluster: Option<ClusterId>, target: Target) -> Result<Catalog, Error> {
         let mut catalogs = self.catalogs(cluster)?;
         let (newest, older) = catalogs.split_last().expect("there is at least one catalog");
-        let is_fenced = |id| {
-            let roster = newest.bases().last().and_then(|base| newest.folder().roster(*base));
-            roster.is_some_and(|it| it.replaced().any(|cluster| cluster == id))
+        let replaces = |one: &Catalog, other: &Catalog| {
+            let roster = one.bases().last().and_then(|base| one.folder().roster(*base));
+            roster.is_some_and(|it| it.replaced().any(|cluster| cluster == other.folder().id))
         };
         let is_successor = older.iter().all(|it| {
-            supersedes(newest.lifetime_ms(), it.lifetime_ms(), || is_fenced(it.folder().id))
+            let kinship = Kinship::between(newest, it, replaces);
+            supersedes(newest.lifetime_ms(), it.lifetime_ms(), kinship)
         });
         let having: Vec<_> =
             (0..catalogs.len()).filter(|at| catalogs[*at].plan(target).is_ok()).collect();

@@ -359,6 +359,15 @@ fn assert_superseded(nodes: &mut [Node]) {
 
 #[test]
 fn archive_restores_the_replacement_unless_its_parent_has_written_later() {
+    restore_from_archive_of_parent_and_replacement(true);
+}
+
+#[test]
+fn archive_asks_for_the_cluster_if_the_parent_has_archived_only_after_its_replacement() {
+    restore_from_archive_of_parent_and_replacement(false);
+}
+
+fn restore_from_archive_of_parent_and_replacement(parent_archives_first: bool) {
     let dir = tempfile::tempdir().unwrap();
     let [archive, last] = ["archive", "last"].map(|it| dir.path().join(it).display().to_string());
     let archive_a_write = |cluster: &Cluster| {
@@ -375,7 +384,11 @@ fn archive_restores_the_replacement_unless_its_parent_has_written_later() {
     };
     let mut old = Cluster::ready(1, &["--archive", &archive]);
     let file = backup(&old, "saved");
+    archive_a_write(&old);
     old.kill_all();
+    if !parent_archives_first {
+        std::fs::remove_dir_all(&archive).unwrap();
+    }
     let mut new = Cluster::stopped(1, &["--archive", &archive]);
     let (file, data) = (file.to_str().unwrap(), new.nodes[0].data_dir.to_str().unwrap());
     cli(&["restore", file, "--fence-old-cluster", "--node-id=A", "--data-dir", data]).unwrap();

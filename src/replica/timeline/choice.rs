@@ -54,7 +54,34 @@ pub fn choose_node(nodes: &[Asked], site_size: usize) -> Result<(usize, Vec<usiz
 pub type Lifetime = (u64, u64);
 
 /// Returns whether an archive's `newest` cluster is surely wanted rather than an `older` one. If a
-/// parent has written since its replacement last did, the replacement may have been given up.
-pub fn supersedes(newest: Lifetime, older: Lifetime, replaces_it: impl FnOnce() -> bool) -> bool {
-    older.1 < newest.0 || older.1 <= newest.1 && replaces_it()
+/// parent has written since its replacement last did, the replacement may have been given up. The
+/// parent may be either of the two, because it need not have archived before it was replaced.
+#[must_use]
+pub fn supersedes(newest: Lifetime, older: Lifetime, kinship: Kinship) -> bool {
+    match kinship {
+        Kinship::Replaces => older.1 <= newest.1,
+        Kinship::IsReplaced => false,
+        Kinship::Unrelated => older.1 < newest.0,
+    }
+}
+
+/// The relation of one cluster to another.
+#[derive(Clone, Copy, Debug)]
+pub enum Kinship {
+    Replaces,
+    IsReplaced,
+    Unrelated,
+}
+
+impl Kinship {
+    /// `replaces` tells whether its first argument has fenced its second.
+    pub fn between<T: Copy>(one: T, other: T, replaces: impl Fn(T, T) -> bool) -> Self {
+        if replaces(one, other) {
+            Self::Replaces
+        } else if replaces(other, one) {
+            Self::IsReplaced
+        } else {
+            Self::Unrelated
+        }
+    }
 }
