@@ -6,6 +6,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `conversation` | One client's requests, from one node to the next |
+//! | `backpressure`, `redial` | When to read, and when to open a stream |
 //! | `queue` | The unanswered commands, and the size of the next request |
 //! | `session`, `subscriptions`, `cache` | The state that a move repeats or invalidates |
 //! | `values` | Finds the ends of RESP values |
@@ -16,12 +17,14 @@
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
+mod backpressure;
 mod cache;
 mod conversation;
 pub mod link;
 mod nodes;
 pub mod protocol;
 mod queue;
+mod redial;
 mod session;
 mod slots;
 mod subscriptions;
@@ -29,7 +32,9 @@ mod subscriptions;
 mod tests;
 mod values;
 
+pub use backpressure::{Backpressure, Memory, Reading};
 pub use conversation::{Conversation, Ending, StreamAction};
 pub use nodes::{Address, Move, Nodes, Rank, Route};
+pub use redial::Redial;
 pub use slots::Slots;
 pub use values::strings;

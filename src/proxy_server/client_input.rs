@@ -37,6 +37,12 @@ impl ClientInput {
         self.partial.len() + size_of_val(self.scanner.arguments())
     }
 
+    /// Frees an incomplete command. No further input may follow.
+    pub(crate) fn clear(&mut self) {
+        self.partial = BytesMut::new();
+        drop(self.scanner.take_arguments());
+    }
+
     /// Takes new bytes, and returns the number of commands that they complete.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use raftkv_proxy::{Address, Nodes, Route, Slots};
+use raftkv_proxy::{Address, Memory, Nodes, Route, Slots};
 use raftkv_storage::platform;
 use raftkv_support::resolver;
 use raftkv_support::tls::{Port, Stream};
@@ -110,13 +110,9 @@ impl Shared {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_memory(&self) -> bool {
-        self.metrics.memory_bytes.load(Ordering::Relaxed) < self.options.max_memory_bytes
-    }
-
-    /// Returns whether the connections should give up the memory that they can do without.
-    pub(crate) fn is_half_full(&self) -> bool {
-        self.metrics.memory_bytes.load(Ordering::Relaxed) > self.options.max_memory_bytes / 2
+    pub(crate) fn memory(&self) -> Memory {
+        let used_bytes = self.metrics.memory_bytes.load(Ordering::Relaxed);
+        Memory { used_bytes, limit_bytes: self.options.max_memory_bytes }
     }
 
     /// Returns true at most once a second. An outage disconnects all clients at the same time.

@@ -5,7 +5,8 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `event_loop` | Schedules ticks, admits writes, and splits the replies to merged batches |
+//! | [`requests`] | The request path: group commit, admission, withdrawal and replies |
+//! | `event_loop` | Schedules ticks, and detects a pause of the process |
 //! | [`persist`] | Makes Raft's state durable, and recovers it |
 //! | [`router`] | Forwards the requests of a follower's clients to the leader |
 //! | `state_machine` | [`Replica`]: Raft, the keyspace and the pending requests |
@@ -17,6 +18,7 @@
 pub mod event_loop;
 pub mod limits;
 pub mod persist;
+pub mod requests;
 pub mod router;
 mod state_machine;
 pub mod timeline;

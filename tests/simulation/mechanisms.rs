@@ -24,6 +24,8 @@ pub(crate) struct Mechanisms {
     pub(crate) idle_mode: bool,
     /// How long a request waits for others that it can be merged with (`process/merging.rs`).
     pub(crate) merge_window: Option<u64>,
+    /// Whether the node's group commit decides that time.
+    pub(crate) group_commit: bool,
     /// The unsynced bytes above which a leader postpones writes (`process/admission.rs`).
     pub(crate) backlog_bytes: Option<usize>,
     /// Whether all disks stall at once, for longer than a leader postpones writes.
@@ -36,6 +38,10 @@ pub(crate) struct Mechanisms {
     pub(crate) measures_speed: bool,
     /// Whether routers drop the writes of clients that give up (`process/departures.rs`).
     pub(crate) clients_leave: bool,
+    /// Whether a process finds its pauses by its ticker (`process/idle.rs`), and is not told.
+    pub(crate) detects_pauses: bool,
+    /// Whether proxies run short of memory, and their clients read slowly (`proxy/mod.rs`).
+    pub(crate) proxies_push_back: bool,
 }
 
 macro_rules! cases {
@@ -106,6 +112,8 @@ cases! {
     LateProxyRequest,
     /// A proxy disconnected a client, because the deduplication table had dropped sessions.
     ProxySessionsOverflow,
+    /// A proxy did not read a client's input, for lack of memory.
+    ProxyBackpressure,
 }
 
 pub(crate) type Cases = BTreeMap<Case, u64>;
@@ -132,7 +140,14 @@ impl Plan {
             clients_leave: self.seed > 180
                 && self.applications.is_some_and(|drawn| drawn.forwards)
                 && !Random::for_part(self.seed, "departures").one_in(4),
+            ..Mechanisms::default()
         };
+        // Planted bugs depend on the exact runs of the other seeds below 10,000.
+        if self.seed % 8 == 3 || self.seed > 10_000 && Random::for_part(self.seed, "path").coin() {
+            let it = &mut self.mechanisms;
+            (it.group_commit, it.detects_pauses) = (it.merge_window.is_some(), it.idle_mode);
+            it.proxies_push_back = true;
+        }
         if self.focus == Some(Focus::SlowNodes) {
             let Mechanisms { idle_mode, .. } = self.mechanisms;
             self.mechanisms =

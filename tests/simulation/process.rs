@@ -5,6 +5,7 @@ mod admission;
 pub(crate) mod departures;
 mod disk;
 mod forwarding;
+mod host;
 mod idle;
 mod merging;
 mod probe;
@@ -12,14 +13,20 @@ mod reports;
 mod scripts;
 mod serving;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftkv_raft::{Envelope, Message, Role, Write};
+use raftkv_replica::limits::Limits;
 use raftkv_replica::persist::{Job, Queue, Writer};
-use raftkv_replica::{DiskState, Effects, Input, Replica, RequestId, ScriptWork};
+use raftkv_replica::requests::{GroupCommit, Requests};
+use raftkv_replica::router::Router;
+use raftkv_replica::{Effects, Input, Replica, RequestId, ScriptWork};
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::defragment::{self, Cursor};
+use raftkv_storage::keyspace::memory::WorkingMemory;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::outcome::Error;
@@ -38,9 +45,10 @@ use crate::plan::{MS, SECOND};
 use crate::workers::pubsub::{Everything, Subscriber};
 use crate::world::{Event, ServerEvent, World};
 use forwarding::Forwarding;
+use host::{Caller, Effect, Sockets};
 pub(crate) use probe::Probe;
 pub(crate) use scripts::FinishedJob;
-use serving::{Blocked, Caller, Waiting};
+use serving::Submitted;
 
 /// A disk whose write takes longer than this is hung.
 pub(crate) const HUNG: u64 = 3 * SECOND;
@@ -49,6 +57,10 @@ pub(crate) const HUNG: u64 = 3 * SECOND;
 pub(crate) struct Process {
     pub(crate) replica: Replica,
     reports: reports::Reports,
+    requests: Requests<Caller>,
+    /// The output of `requests` that has not been performed.
+    effects: VecDeque<Effect>,
+    sockets: Rc<Sockets>,
     forwarding: Option<Forwarding>,
     idle: Option<idle::Idle>,
     merging: merging::Merging,
@@ -76,11 +88,10 @@ pub(crate) struct Process {
     defragmented: Cursor,
     pub(crate) incoming: Option<Received>,
     pub(crate) sending: BTreeSet<usize>,
-    waiting: BTreeMap<RequestId, Waiting>,
-    /// Pending blocking commands.
-    blocked: BTreeMap<RequestId, Blocked>,
+    /// The batches and the blocking commands that the replica has.
+    waiting: BTreeMap<RequestId, Submitted>,
+    blocked: BTreeMap<RequestId, Submitted>,
     pub(crate) changes: BTreeMap<RequestId, PendingChange>,
-    requests: u64,
     is_full: bool,
     identity: Option<ClusterId>,
     /// The state that was last passed to the checkers.
@@ -100,6 +111,14 @@ impl Process {
         snapshot: Option<(Place, SnapshotMeta)>,
     ) -> Self {
         Self {
+            // `World::begin` replaces it.
+            requests: new_requests(
+                Router::new(0, &replica, Limits::default()),
+                false,
+                Duration::ZERO,
+            ),
+            effects: VecDeque::new(),
+            sockets: Rc::default(),
             replica,
             reports: reports::Reports::default(),
             forwarding: None,
@@ -127,7 +146,6 @@ impl Process {
             waiting: BTreeMap::new(),
             blocked: BTreeMap::new(),
             changes: BTreeMap::new(),
-            requests: 0,
             is_full: false,
             identity: None,
             shown: None,
@@ -144,6 +162,11 @@ impl Process {
     }
 }
 
+/// Returns a request path whose requests never wait for working memory.
+fn new_requests(router: Router, forwards: bool, now: Duration) -> Requests<Caller> {
+    Requests::new(router, forwards, Arc::new(WorkingMemory::new(1 << 40)), now)
+}
+
 impl World {
     /// Sets up a process that has just started, starts its timers, and runs its first turn.
     pub(crate) fn begin(&mut self, at: usize) {
@@ -152,19 +175,24 @@ impl World {
             process.idle = mechanisms.idle_mode.then(|| idle::Idle::new(self.now));
             process.throttle =
                 mechanisms.backlog_bytes.map(|bytes| admission::Throttle::new(bytes, uptime));
+            process.merging.group_commit =
+                mechanisms.group_commit.then(|| GroupCommit::new(uptime));
+            process.requests =
+                new_requests(Router::new(0, &process.replica, limits), false, uptime);
         }
         if let Some(applications) = self.plan.applications
             && let Some(process) = &mut self.servers[at].process
         {
             let (session, is_listening) = (self.random.next(), self.random.one_in(2));
-            process.forwarding = applications
-                .forwards
-                .then(|| Forwarding::new(session, &process.replica, limits, is_listening));
-            if let Some(forwarding) = &mut process.forwarding
-                && mechanisms.clients_leave
-            {
-                // Every other process has a Sentinel port.
-                forwarding.router.hold_after_leading(session % 2 * 500);
+            if applications.forwards {
+                let mut router = Router::new(session, &process.replica, limits);
+                router.set_listening(is_listening);
+                if mechanisms.clients_leave {
+                    // Every other process has a Sentinel port.
+                    router.hold_after_leading(session % 2 * 500);
+                }
+                process.requests = new_requests(router, true, uptime);
+                process.forwarding = Some(Forwarding::default());
             }
             process.replica.set_script_thread_idle(true);
             if is_listening {
@@ -221,7 +249,7 @@ impl World {
         let wall_ms = server.clock.now_ms(self.now);
         let Some(process) = &mut server.process else { return };
         // Reads that join a pending turn use the time at its start, as in the real loop.
-        if !process.is_gathering || event.needs_time() || process.has_postponed() {
+        if !process.is_gathering || event.needs_time() || process.requests.has_waiting() {
             process.replica.handle(Input::Clocks(wall_ms, server.clock.monotonic_us(self.now)));
         }
         match self.route_event(at, event) {
@@ -294,8 +322,8 @@ impl World {
             }
             ServerEvent::Request { client, id, request } => self.request(at, client, id, &request),
             ServerEvent::BatchesDue => self.submit_queued_batches(at),
-            ServerEvent::StopWaiting(request) => process.replica.handle(Input::Unblock(request)),
-            ServerEvent::Leave { client, id } => process.unblock(Caller::Client(client, id)),
+            ServerEvent::StopWaiting(request) => self.stop_waiting(at, request),
+            ServerEvent::Leave { client, id } => self.unblock(at, (client, id)),
             ServerEvent::Scripts(job) => self.finish_scripts(at, *job),
             ServerEvent::ToLeader(..) | ServerEvent::ToFollower(..) | ServerEvent::Wake => {}
         }
@@ -352,14 +380,8 @@ impl World {
     }
 
     fn tick_replica(&mut self, at: usize, with_housekeeping: bool) {
-        let uptime = self.uptime(at);
+        self.tick_requests(at);
         let Some(process) = &mut self.servers[at].process else { return };
-        if process.throttle.is_some() {
-            process.observe_capacity(uptime);
-        } else {
-            let disk = if process.is_full { DiskState::Full } else { DiskState::Healthy };
-            process.replica.handle(Input::Disk(disk));
-        }
         if with_housekeeping {
             process.replica.handle(Input::Tick(process.is_hung(self.now)));
         } else {
@@ -389,7 +411,7 @@ impl World {
         self.compact_stored_log(at);
         self.tick_reports(at);
         self.tick_probe(at);
-        self.answer_late(at);
+        self.perform_requests(at);
         if let Some(snapshot) = snapshot {
             self.compare(at);
             let delay = self.random.within(&self.plan.sync.clone()) * 4;
@@ -449,7 +471,9 @@ impl World {
             self.send(at, envelope);
         }
         self.release(at, free);
-        self.place(at, &effects.positions);
+        self.run_requests(at, |requests, _| {
+            effects.positions.iter().for_each(|(id, position)| requests.place(*id, *position));
+        });
         for (request, outcome) in ended {
             self.answer(at, request, outcome);
         }

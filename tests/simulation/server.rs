@@ -402,7 +402,7 @@ impl World {
 
     /// Like [`World::crash`]. Returns the process' replica.
     pub(crate) fn end_process(&mut self, at: usize, survival: Survival) -> Option<Replica> {
-        let process = self.servers[at].process.take()?;
+        let mut process = self.servers[at].process.take()?;
         let name = self.names[at];
         self.trace.note(self.now, &[3, at as u64, survival as u64], || {
             format!("{name} dies: {survival:?}")

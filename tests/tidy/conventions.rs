@@ -57,6 +57,7 @@ fn unsafe_code_is_confined_to_listed_files() {
         text.contains("unsafe") && paths(text).iter().any(|path| path == &["unsafe"])
     });
     let allowed = [
+        "frontends/src/resp/server.rs",
         "src/lua/build.rs",
         "src/lua/libraries/native/trampoline.rs",
         "src/lua/vm/stack.rs",

@@ -19,7 +19,7 @@ const LAYERS: &[(&str, &str)] = &[
         "builder checks protection warnings serve_args validated flags sources addresses system \
          error",
     ),
-    ("src/replica", "event_loop persist router state_machine timeline limits"),
+    ("src/replica", "requests event_loop persist router state_machine timeline limits"),
     ("frontends/src", "local http resp login backend services cluster large"),
     ("storage/src/keyspace", "engine commands spec rdb db search users values primitives"),
     (
@@ -53,8 +53,9 @@ const ACYCLIC: &[&str] = &[
     "src/node/lifecycle",
     "src/node/process",
     "src/node/requests",
-    "src/node/requests/group_commit",
     "src/node/shared",
+    "src/replica/requests",
+    "src/replica/requests/group_commit",
     "src/replica/router",
     "src/replica/state_machine",
     "src/support",
@@ -82,6 +83,7 @@ const DETERMINISTIC: &[&str] = &[
     "src/proxy",
     "src/raft",
     "src/replica/event_loop",
+    "src/replica/requests",
     "src/replica/router",
     "src/replica/timeline",
     "src/replica/state_machine",

@@ -23,12 +23,87 @@ pub const NO_KEY_SLOT: u16 = 0;
 
 const NO_LEADER: &str = "CLUSTERDOWN The cluster is down";
 const STOPPING: &str = "CLUSTERDOWN The node is shutting down";
+const LOADING_USERS: &str = "LOADING raftkv is loading its users";
 const UNKNOWN: &str = "TIMEOUT The outcome is unknown: the command may have run, or may still run";
 
 /// The encoded last reply of a connection whose code has panicked.
 pub(super) const AFTER_PANIC: &[u8] =
     b"-TIMEOUT The outcome is unknown: the command may have run. \
     A bug in raftkv closes this connection; see the server's log\r\n";
+
+/// The reason why a command has failed on this node, until it is encoded as a reply.
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    /// The error of the store, and the slot for a redirect.
+    Store(Error, u16),
+    /// This node does not serve its shard.
+    Shard(Refusal),
+    /// Another shard or deployment has the command's slot, and this member serves it.
+    Moved(u16, Box<Member>),
+    /// This node is loading its users.
+    Locked,
+    /// An error of the command itself, which says nothing about the cluster.
+    Command(Reply),
+}
+
+impl Failure {
+    /// Returns the error for the rest of the pipeline, if the client may resend this command. A
+    /// slot never moves back, so no later command can overtake one that is redirected for it.
+    pub(crate) fn refusal(&self) -> Option<Error> {
+        match self {
+            Self::Store(error, _) => Some(error.clone()),
+            Self::Shard(Refusal::Conflict(_)) => Some(Error::NoLeader),
+            Self::Shard(Refusal::Waiting(_)) | Self::Locked => {
+                Some(Error::Unavailable(Unavailable::Loading))
+            }
+            Self::Moved(..) | Self::Command(_) => None,
+        }
+    }
+
+    /// Returns whether its reply is CLUSTERDOWN, unless the client is redirected.
+    pub(crate) fn is_outage(&self) -> bool {
+        matches!(self.refusal(), Some(Error::NoLeader | Error::Unavailable(Unavailable::Stopping)))
+    }
+
+    /// Returns the reply, without the redirects that [`ServerState::encode`] knows.
+    ///
+    /// [`ServerState::encode`]: super::shared::ServerState::encode
+    pub(crate) fn into_reply(self, cluster: &Cluster) -> Reply {
+        match self {
+            Self::Store(error, slot) => reply(&error, cluster, slot),
+            Self::Shard(refusal) => not_serving(&refusal),
+            Self::Moved(slot, member) => moved(slot, &member),
+            Self::Locked => Reply::error(LOADING_USERS),
+            Self::Command(reply) => reply,
+        }
+    }
+}
+
+impl From<Reply> for Failure {
+    fn from(reply: Reply) -> Self {
+        Self::Command(reply)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Store(error, NO_KEY_SLOT)
+    }
+}
+
+impl From<LoginError> for Failure {
+    fn from(error: LoginError) -> Self {
+        Self::Command(Reply::error(match error {
+            LoginError::Loading => return Self::Locked,
+            LoginError::TooManyAttempts => {
+                "ERR too many failed authentication attempts; retry later"
+            }
+            LoginError::WrongPassword => {
+                "WRONGPASS invalid username-password pair or user is disabled."
+            }
+        }))
+    }
+}
 
 /// Returns a key's hash slot: the CRC16 of the key, or of its hash tag between `{` and `}`.
 #[must_use]
@@ -98,13 +173,6 @@ pub(super) fn not_serving(refusal: &Refusal) -> Reply {
     })
 }
 
-/// Returns whether a reply is one of [`not_serving`].
-pub(super) fn is_not_serving(reply: &Reply) -> bool {
-    let Reply::Error(text) = reply else { return false };
-    let message = text.splitn(2, |byte| *byte == b' ').nth(1);
-    message.is_some_and(|message| message.starts_with(NOT_SERVING.as_bytes()))
-}
-
 /// Returns whether an error says that this node is stopping, cannot serve, or has lost a request.
 pub(super) fn is_outage(text: &[u8]) -> bool {
     [NO_LEADER, STOPPING, UNKNOWN].iter().any(|known| known.as_bytes() == text)
@@ -117,7 +185,7 @@ pub(super) fn is_outage(text: &[u8]) -> bool {
 pub(super) fn is_temporary(sent: &Reply) -> bool {
     let reasons = [Unavailable::Loading, Unavailable::Busy, Unavailable::Overloaded];
     reasons.into_iter().any(|reason| unavailable(reason) == *sent)
-        || login(LoginError::Loading) == *sent
+        || Reply::error(LOADING_USERS) == *sent
 }
 
 /// Returns whether an error is one from which the node concludes that a request has not run, or
@@ -135,29 +203,6 @@ pub fn is_reserved(reply: &Reply) -> bool {
 
 pub(super) fn unknown_shard(index: u16) -> Reply {
     Reply::error(format!("LOADING This node does not know the nodes of shard {index} yet"))
-}
-
-/// Returns the store error for which [`reply`] gives this reply, if there is one.
-pub(super) fn store_error(sent: &Reply, cluster: &Cluster) -> Option<Error> {
-    use Unavailable::{Busy, Loading, NoSpace, Overloaded, Stopping, TooLarge};
-    if matches!(sent, Reply::Error(text) if text.starts_with(b"MOVED ")) {
-        return Some(refusal(cluster).unwrap_or(Error::NoLeader));
-    }
-    let unavailable = [Loading, Stopping, Busy, Overloaded, NoSpace, TooLarge];
-    let mut errors =
-        unavailable.map(Error::Unavailable).into_iter().chain([Error::NoLeader, Error::Unknown]);
-    errors.find(|error| reply(error, cluster, NO_KEY_SLOT) == *sent)
-}
-
-/// Returns the reply to a failed login.
-pub(super) fn login(error: LoginError) -> Reply {
-    Reply::error(match error {
-        LoginError::Loading => "LOADING raftkv is loading its users",
-        LoginError::TooManyAttempts => "ERR too many failed authentication attempts; retry later",
-        LoginError::WrongPassword => {
-            "WRONGPASS invalid username-password pair or user is disabled."
-        }
-    })
 }
 
 /// Returns the error for a command that is not in the table, as Redis 7 words and cuts it.

@@ -40,6 +40,11 @@ impl SharedLink {
         Self(Arc::new(Mutex::new(State { link: Link::new(side), carrier: None })))
     }
 
+    /// See [`Link::tolerate_pauses`].
+    pub fn tolerate_pauses(&self) {
+        self.0.lock().link.tolerate_pauses();
+    }
+
     /// See [`Link::has_failed`].
     #[must_use]
     pub fn has_failed(&self) -> bool {

@@ -2,15 +2,17 @@
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftkv_proxy::link::Side;
+use raftkv_proxy::link::{Side, TCP_TIMEOUT_MS};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::platform;
 use raftkv_support::accept::{Connections, canonical};
 use raftkv_support::contain::{catching, restarting};
 use raftkv_support::task;
@@ -131,11 +133,12 @@ impl Server {
     /// streams have ended after `stop`.
     async fn serve_link(
         self: Arc<Self>,
+        link: SharedLink,
         halves: Halves,
         (proxy, local): (SocketAddr, String),
         stop: impl Future<Output = ()>,
     ) -> io::Result<()> {
-        let (link, mut streams) = (SharedLink::new(Side::Node), JoinSet::new());
+        let mut streams = JoinSet::new();
         let carried = link.run(halves, stop, |stream, client| {
             while streams.try_join_next().is_some() {}
             let Ok(place) = Arc::clone(&self.free_places).try_acquire_owned() else {
@@ -365,16 +368,25 @@ async fn accept(
         _ = stopped.changed() => None,
     };
     let Some(stream) = opened else { return Ok(()) };
+    let descriptor = stream.tcp().as_raw_fd();
     let served = Arc::clone(&server).serve_boxed(
         stream.split(),
         peer.to_string(),
         local.clone(),
         Way::Socket,
     );
-    let Some(link) = served.await? else { return Ok(()) };
+    let Some(halves) = served.await? else { return Ok(()) };
     drop(place);
-    Box::pin(server.serve_link(link, (peer, local), async move { _ = stopped.changed().await }))
-        .await
+    // SAFETY: `halves` own the socket, and outlive this use of it.
+    #[expect(unsafe_code, reason = "the halves of a stream do not show their socket")]
+    let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
+    let (link, timeout) = (SharedLink::new(Side::Node), Duration::from_millis(TCP_TIMEOUT_MS));
+    // A proxy that is paused or short of CPU keeps its clients, as their own connections would.
+    if platform::process().set_tcp_user_timeout(socket, timeout).is_ok() {
+        link.tolerate_pauses();
+    }
+    let stop = async move { _ = stopped.changed().await };
+    Box::pin(server.serve_link(link, halves, (peer, local), stop)).await
 }
 
 /// Sends an error to a client over the connection limit.

@@ -17,11 +17,11 @@ use caching::Caching;
 use transaction::Transaction;
 
 use super::codec::encode::Protocol;
-use super::errors;
+use super::errors::Failure;
 use super::shared::ServerState;
 use super::shared::cursors::Owner;
 use super::shared::registry::Client;
-use crate::login::{self, Login, LoginError};
+use crate::login::{self, Login};
 
 /// The state that commands read and change on one connection.
 #[derive(Debug)]
@@ -104,10 +104,10 @@ impl Session {
         &mut self,
         shared: &ServerState,
         client: &Client,
-    ) -> Result<(), Reply> {
+    ) -> Result<(), Failure> {
         login::wait_until_unlocked(&shared.access).await;
         self.refresh_login(shared, client);
-        if shared.access.is_locked() { Err(errors::login(LoginError::Loading)) } else { Ok(()) }
+        if shared.access.is_locked() { Err(Failure::Locked) } else { Ok(()) }
     }
 
     /// Copies the login to the client registry. Needed after every change, for revocation.

@@ -44,7 +44,7 @@ impl Durability {
         let pending_bytes = self.disk.pending_bytes();
         let duration = self.disk.written(&written, at);
         if written.has_writes() {
-            self.shared.group_commit.record_sync(duration);
+            self.shared.queue.record_sync(duration);
             let bytes = (pending_bytes - self.disk.pending_bytes()) as u64;
             let us = duration.as_micros() as u64;
             replica.handle(Input::Measured(Sample::Sync { us, bytes }));

@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// The maximum of events taken from one source at once. It keeps an iteration short enough for
 /// heartbeats under any load.
-pub(super) const EVENTS_MAX: usize = 1024;
+const EVENTS_MAX: usize = 1024;
 const SOURCES: usize = EventSource::Timer as usize + 1;
 /// A flag in the same word as the ready bits: set while the event loop is waiting.
 const SUSPENDED: u32 = 1 << SOURCES;
@@ -31,7 +31,7 @@ pub(super) enum EventSource {
     Inbound,
     Forwarded,
     Router,
-    Requests,
+    Controls,
     GroupCommit,
     Timer,
 }

@@ -37,7 +37,7 @@ mod telemetry;
 mod transfer;
 mod workers;
 
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,14 +61,14 @@ use crate::disk::snapshots::Taken;
 use crate::peers::reports::ReportEvent;
 use crate::process::clock;
 use crate::process::cpu_probe::CpuProbe;
-use crate::requests::request::{Control, Request};
+use crate::requests::control::Control;
 use crate::shared::NodeShared;
 use crate::{backup, console};
 pub(crate) use cluster::ClusterView;
 pub(crate) use durability::Durability;
 use fatal::Fatal;
 use heap::Heap;
-use inbox::{EVENTS_MAX, EventSource, Inbox};
+use inbox::{EventSource, Inbox};
 use jobs::Jobs;
 use load::Load;
 pub(crate) use members::Members;
@@ -76,8 +76,8 @@ use monitor::Monitor;
 pub(crate) use named_peers::NamedPeers;
 use panics::PanicLog;
 pub(crate) use peers::Peers;
-pub(crate) use pipeline::Forwarding;
-use pipeline::{PipelineContext, RequestPipeline};
+use pipeline::PipelineContext;
+pub(crate) use pipeline::RequestPipeline;
 use publisher::Publisher;
 use recorder::Recorder;
 use telemetry::Telemetry;
@@ -89,7 +89,7 @@ const LONG_SCRIPT: Duration = Duration::from_millis(250);
 /// Where the loop's events come from.
 #[derive(Debug)]
 pub(crate) struct Sources {
-    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) controls: mpsc::Receiver<Control>,
     pub(crate) inbound: mpsc::Receiver<Inbound>,
     pub(crate) forwarded: mpsc::Receiver<(NodeId, forward::Event)>,
     pub(crate) reports: mpsc::Receiver<ReportEvent>,
@@ -104,6 +104,7 @@ struct Events {
     local: Vec<LoopEvent>,
     inbound: Vec<Inbound>,
     forwarded: Vec<(NodeId, forward::Event)>,
+    controls: Vec<Control>,
 }
 
 enum LoopEvent {
@@ -147,7 +148,7 @@ impl Driver {
         durability: Durability,
         log: Reader,
         peers: Peers,
-        forwarding: Forwarding,
+        pipeline: RequestPipeline,
         cpu_probe: CpuProbe,
         shared: Arc<NodeShared>,
     ) -> Self {
@@ -158,7 +159,7 @@ impl Driver {
             heap: Heap::new(Arc::clone(&shared), now),
             load: Load::new(cpu_probe),
             telemetry: Telemetry::new(Arc::clone(&shared.metrics)),
-            pipeline: RequestPipeline::new(forwarding, Arc::clone(&shared), now),
+            pipeline,
             transfer: LeadershipTransfer::default(),
             monitor: Monitor::new(replica.raft(), now),
             panics: PanicLog::default(),
@@ -217,15 +218,13 @@ impl Driver {
                 .take(EventSource::Stop)
                 .is_some_and(|mut cx| Pin::new(&mut stop).poll(&mut cx).is_ready())
             {
-                self.pipeline.stop(Instant::now());
+                let (pipeline, mut context) = self.pipeline();
+                pipeline.stop(&mut context);
                 return Ok(());
             }
             let has_events = self.collect(&mut inbox, &mut sources, &mut events);
             let (mut now, is_holding) = (Instant::now(), self.transfer.is_active());
-            if !has_events
-                && now < deadline
-                && (is_holding || !self.shared.group_commit.is_due(now))
-            {
+            if !has_events && now < deadline && (is_holding || !self.shared.queue.is_due(now)) {
                 continue;
             }
             // Yield, at the cost of an `epoll_wait`, only if the wait did not, or after a pause of
@@ -239,9 +238,9 @@ impl Driver {
             }
             (self.now, self.wall_ms, self.now_us) = (now, clock::wall_ms(), clock::now_us());
             self.replica.handle(Input::Clocks(self.wall_ms, self.now_us));
-            self.iterate(&mut events, &mut sources.requests, pause)?;
+            self.iterate(&mut events, pause)?;
             if is_holding && !self.transfer.is_active() {
-                inbox.mark(EventSource::Requests);
+                inbox.mark(EventSource::Controls);
             }
         }
     }
@@ -255,7 +254,7 @@ impl Driver {
         }
         let held = self.pipeline.wake_at(self.now).filter(|_| !self.transfer.is_active());
         if let Some(cx) = &mut inbox.take(EventSource::GroupCommit)
-            && self.shared.group_commit.changed(cx).is_ready()
+            && self.shared.queue.changed(cx).is_ready()
         {
             inbox.mark(EventSource::GroupCommit);
         }
@@ -271,8 +270,8 @@ impl Driver {
 
     /// Takes the events of the ready sources. Returns whether there are any.
     fn collect(&mut self, inbox: &mut Inbox, sources: &mut Sources, events: &mut Events) -> bool {
-        let Events { local, inbound, forwarded } = events;
-        let Sources { done, taken, reports, requests, .. } = sources;
+        let Events { local, inbound, forwarded, controls } = events;
+        let Sources { done, taken, reports, .. } = sources;
         let push = |it| local.push(LoopEvent::Taken(it));
         inbox.drain(EventSource::Snapshots, |cx| taken.poll_recv(cx), push);
         let push = |it| local.push(LoopEvent::Job(it));
@@ -281,10 +280,16 @@ impl Driver {
         inbox.drain(EventSource::Disk, |cx| done.poll_recv(cx).map(Some), push);
         inbox.drain(
             EventSource::Router,
-            |cx| pin!(self.pipeline.job_finished(&self.replica)).poll(cx).map(Some),
+            |cx| self.pipeline.poll_jobs(cx, &self.replica),
             |()| local.push(LoopEvent::Routed),
         );
-        if !local.is_empty() || inbox.is_ready(EventSource::GroupCommit) {
+        if self.transfer.is_active() {
+            inbox.take(EventSource::Controls);
+        }
+        let push = |it| controls.push(it);
+        inbox.drain(EventSource::Controls, |cx| sources.controls.poll_recv(cx), push);
+        let has_controls = !controls.is_empty() && !self.transfer.is_active();
+        if !local.is_empty() || has_controls || inbox.is_ready(EventSource::GroupCommit) {
             self.ticker.note_work();
         }
         let push = |it| local.push(LoopEvent::Report(it));
@@ -293,20 +298,10 @@ impl Driver {
         inbox.drain(EventSource::Inbound, |cx| sources.inbound.poll_recv(cx), push);
         let push = |it| forwarded.push(it);
         inbox.drain(EventSource::Forwarded, |cx| sources.forwarded.poll_recv(cx), push);
-        if self.transfer.is_active() {
-            inbox.take(EventSource::Requests);
-        }
-        let enqueue = |request| self.shared.group_commit.push(request, Instant::now());
-        inbox.drain(EventSource::Requests, |cx| requests.poll_recv(cx), enqueue);
-        !(local.is_empty() && inbound.is_empty() && forwarded.is_empty())
+        has_controls || !(local.is_empty() && inbound.is_empty() && forwarded.is_empty())
     }
 
-    fn iterate(
-        &mut self,
-        events: &mut Events,
-        requests: &mut mpsc::Receiver<Request>,
-        pause: Option<Duration>,
-    ) -> Result<(), Fatal> {
+    fn iterate(&mut self, events: &mut Events, pause: Option<Duration>) -> Result<(), Fatal> {
         let was_steady = self.ticker.is_steady();
         if !events.local.is_empty() {
             events.local.drain(..).try_for_each(|event| self.handle_event(event))?;
@@ -314,7 +309,8 @@ impl Driver {
         // Ticks follow the disk's results, or a process that was paused would think its disk hung.
         let did_housekeeping = self.handle_ticks();
         if let Some(pause) = pause {
-            self.pipeline.note_pause(pause);
+            let (pipeline, mut context) = self.pipeline();
+            pipeline.note_pause(pause, &mut context);
         }
         if !events.inbound.is_empty() {
             events.inbound.drain(..).try_for_each(|inbound| self.handle_inbound(inbound))?;
@@ -326,11 +322,10 @@ impl Driver {
         }
         self.transfer.follow(self.replica.raft(), self.now);
         if !self.transfer.is_active() {
-            let arrivals = std::iter::from_fn(|| requests.try_recv().ok()).take(EVENTS_MAX);
             let (pipeline, mut context) = self.pipeline();
-            pipeline.submit(arrivals, &mut context);
-            while let Some(control) = self.pipeline.controls.pop_front() {
-                self.handle_control(control);
+            pipeline.submit(&mut context);
+            if !events.controls.is_empty() {
+                events.controls.drain(..).for_each(|control| self.handle_control(control));
             }
         }
         self.transfer.start_if_requested(&mut self.replica);
@@ -473,8 +468,18 @@ impl Driver {
 
     fn handle_control(&mut self, control: Control) {
         // Refresh the facts, so that a status request sees the current alarms.
-        self.replica.handle(Input::LocalFacts(self.local_facts()));
+        if !matches!(control, Control::WatchFollowers { .. }) {
+            self.replica.handle(Input::LocalFacts(self.local_facts()));
+        }
+        let Self { replica, pipeline, now, .. } = self;
         match control {
+            Control::Administer { action, reply } => {
+                replica.handle(Input::Administer(pipeline.register(reply, *now), action));
+            }
+            Control::ChangeMembers { request, reply } => {
+                replica.handle(Input::ChangeMembers(pipeline.register(reply, *now), *request));
+            }
+            Control::WatchFollowers { reply } => pipeline.watch_followers(reply, replica),
             Control::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
             Control::Freeze { reply } => drop(reply.send(backup::freeze(&self.replica))),
             Control::LoggedUsers { reply } => drop(reply.send(self.replica.logged_users())),

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use raftkv_replica::Outcome;
-use raftkv_support::task;
-use tokio::sync::mpsc::error::TrySendError;
+use raftkv_replica::requests::Ticket;
+use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
-use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use crate::requests::request::{Request, Ticket};
+use crate::requests::client::Arrival;
+use crate::requests::queue::RequestQueue;
 
 /// A blocking command that was sent to the event loop. Dropping it cancels the command.
 pub(super) struct QueuedCommand<'a> {
     /// `None` once the command is cancelled or complete.
     pub(super) ticket: Option<Ticket>,
-    pub(super) requests: &'a mpsc::Sender<Request>,
+    pub(super) queue: &'a RequestQueue,
     pub(super) has_blocked: oneshot::Receiver<()>,
     pub(super) outcome: oneshot::Receiver<Outcome>,
 }
@@ -59,11 +59,8 @@ impl QueuedCommand<'_> {
     }
 
     fn cancel(&mut self) {
-        let Some(ticket) = self.ticket.take() else { return };
-        // Queued after the command itself. If the event loop has ended, there is nothing to cancel.
-        if let Err(TrySendError::Full(unblock)) = self.requests.try_send(Request::Unblock(ticket)) {
-            let requests = self.requests.clone();
-            task::spawn(async move { drop(requests.send(unblock).await) });
+        if let Some(ticket) = self.ticket.take() {
+            self.queue.push(Arrival::Cancel(ticket), Instant::now());
         }
     }
 }

@@ -22,6 +22,7 @@ use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{
     AdminAction, Cluster, Error, Followers, Observer, Pending, Role, Routing, Unavailable,
 };
+use raftkv_replica::requests::{Permit, Ticket, timeout_error};
 use raftkv_storage::health::{NotReady, SaveStatus};
 use raftkv_storage::keyspace::acl::{Caller, Change, Users};
 use raftkv_storage::keyspace::command::{Batch, Merger};
@@ -37,25 +38,22 @@ use tokio::time::{Instant, timeout};
 
 use crate::backup::archive::Source;
 use crate::backup::{Content, Frozen};
-use crate::requests::request::{
-    BlockedClient, BlockingRequest, Control, Request, Ticket, timeout_error,
-};
-use crate::requests::responder::Responder;
+use crate::requests::client::{Arrival, Client, Request};
+use crate::requests::control::Control;
 use crate::shared::{NodeShared, StopRequest};
 use crate::spanning;
 use blocking::QueuedCommand;
 use inspect::Inspector;
 
-/// The capacity of the queue for blocking commands and control requests. Batches go straight to
-/// group commit.
-const REQUESTS_MAX: usize = 16 << 10;
+/// The capacity of the queue for control requests. Commands go straight to group commit.
+const CONTROLS_MAX: usize = 16 << 10;
 /// How long the leader may take to describe the members, before this node's view is used.
 const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node, as the frontends see it.
 #[derive(Clone, Debug)]
 pub(crate) struct Handle {
-    requests: mpsc::Sender<Request>,
+    controls: mpsc::Sender<Control>,
     last_ticket: Arc<AtomicU64>,
     cluster: watch::Receiver<Arc<Cluster>>,
     /// Limits the bytes of in-flight write batches. A connection whose batch does not fit stops
@@ -76,10 +74,10 @@ impl Handle {
     pub(crate) fn new(
         cluster: watch::Receiver<Arc<Cluster>>,
         shared: Arc<NodeShared>,
-    ) -> (Self, mpsc::Receiver<Request>) {
-        let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
+    ) -> (Self, mpsc::Receiver<Control>) {
+        let (controls, receiver) = mpsc::channel(CONTROLS_MAX);
         let handle = Self {
-            requests,
+            controls,
             last_ticket: Arc::default(),
             cluster,
             writes: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
@@ -128,35 +126,35 @@ impl Handle {
     pub(crate) async fn transfer_leadership(&self) -> bool {
         let was_leader = self.cluster.borrow().role == Role::Leader;
         // The end of the attempt is signalled by dropping the sender, so an error is expected.
-        let _ = self.query(|done| Request::Control(Control::TransferLeadership { done })).await;
+        let _ = self.query(|done| Control::TransferLeadership { done }).await;
         let cluster = self.cluster.borrow();
         was_leader && cluster.leader.is_some_and(|leader| leader != cluster.node)
     }
 
     /// See [`Replica::logged_users`](raftkv_replica::Replica::logged_users).
     pub(crate) async fn logged_users(&self) -> Result<Option<Users>, Error> {
-        self.query(|reply| Request::Control(Control::LoggedUsers { reply })).await
+        self.query(|reply| Control::LoggedUsers { reply }).await
     }
 
     /// Waits until the event loop has ended.
     pub(crate) async fn closed(&self) {
-        self.requests.closed().await;
+        self.controls.closed().await;
     }
 
     /// Sends a control request that has no reply.
     pub(crate) async fn notify(&self, control: Control) {
-        let _ = self.requests.send(Request::Control(control)).await;
+        let _ = self.controls.send(control).await;
     }
 
     /// Sends a control request to the event loop and waits for the reply.
     async fn query<T>(
         &self,
-        request: impl FnOnce(oneshot::Sender<T>) -> Request,
+        request: impl FnOnce(oneshot::Sender<T>) -> Control,
     ) -> Result<T, Error> {
         self.check_loaded()?;
         let stopping = Error::Unavailable(Unavailable::Stopping);
         let (reply, answer) = oneshot::channel();
-        self.requests.send(request(reply)).await.map_err(|_| stopping.clone())?;
+        self.controls.send(request(reply)).await.map_err(|_| stopping.clone())?;
         answer.await.map_err(|_| stopping)
     }
 
@@ -165,7 +163,8 @@ impl Handle {
         let stopping = Error::Unavailable(Unavailable::Stopping);
         let permit = match self.byte_limit(&batch) {
             Some((limit, bytes)) => {
-                Some(limit.acquire_many_owned(bytes).await.map_err(|_| stopping.clone())?)
+                let permit = limit.acquire_many_owned(bytes).await;
+                Some(Box::new(permit.map_err(|_| stopping.clone())?) as Permit)
             }
             None => None,
         };
@@ -176,7 +175,7 @@ impl Handle {
             });
             batch = prepared.await.map_err(|_| stopping)?;
         }
-        self.shared.group_commit.push_batch(&mut batch, slot, permit, false, Instant::now());
+        self.shared.queue.push_batch(&mut batch, slot, permit, false, Instant::now());
         poll_fn(|context| slot.poll(context)).await.0
     }
 
@@ -199,7 +198,7 @@ impl Handle {
 
     async fn submit_admin(&self, action: AdminAction) -> Result<Reply, Error> {
         self.check_loaded()?;
-        let outcome = self.query(|reply| Request::Administer { action, reply }).await;
+        let outcome = self.query(|reply| Control::Administer { action, reply }).await;
         if let Ok(Err(Error::NotLeader { leader })) = outcome
             && self.routing() == Routing::Forward
             && self.forwards
@@ -227,7 +226,7 @@ impl Handle {
             let rule = "node ids must differ across all shards";
             return Ok(Reply::error(format!("ERR node {id} belongs to {shard}; {rule}")));
         }
-        let local = |reply| Request::ChangeMembers { request: Box::new(request.clone()), reply };
+        let local = |reply| Control::ChangeMembers { request: Box::new(request.clone()), reply };
         match self.query(local).await.unwrap_or(Err(Error::Unknown)) {
             Err(Error::NotLeader { leader }) if self.forwards => {
                 self.connect(leader).await?.change_members(request).await
@@ -252,25 +251,20 @@ impl Handle {
         stop: oneshot::Receiver<()>,
     ) -> Result<Reply, Error> {
         self.check_loaded()?;
-        let stopping = Error::Unavailable(Unavailable::Stopping);
         let is_write = call.call.spec.is_write();
-        let lost = if is_write { Error::Unknown } else { stopping.clone() };
+        let lost =
+            if is_write { Error::Unknown } else { Error::Unavailable(Unavailable::Stopping) };
         let timeout_error = timeout_error(is_write, self.cluster.borrow().role == Role::Leader);
-        let ticket = Ticket::Client(self.last_ticket.fetch_add(1, Ordering::Relaxed));
-        let (reply, outcome) = oneshot::channel();
-        let (on_blocked, has_blocked) = oneshot::channel();
-        let client = BlockedClient {
-            ticket,
-            blocked: Some(on_blocked),
-            reply: Responder::Client(reply),
-            reservation: None,
-        };
-        let request = BlockingRequest { call, origin, is_routed, client };
-        self.requests.send(Request::Block(Box::new(request))).await.map_err(|_| stopping)?;
+        let number = self.last_ticket.fetch_add(1, Ordering::Relaxed);
+        let ((reply, outcome), (on_blocked, has_blocked)) =
+            (oneshot::channel(), oneshot::channel());
+        let client = Client::Channel(reply, Some(on_blocked));
+        let request = Request::of_blocking((call, origin), number, is_routed, client);
+        let (queue, ticket) = (&self.shared.queue, Some(Ticket::Client(number)));
+        queue.push(Arrival::Request(request), Instant::now());
         // The router enforces the deadline itself.
         let timeout = || (!is_routed).then(|| self.shared.request_timeout());
-        let command =
-            QueuedCommand { ticket: Some(ticket), requests: &self.requests, has_blocked, outcome };
+        let command = QueuedCommand { ticket, queue, has_blocked, outcome };
         let outcome = command.wait(blocked, stop, timeout).await.ok_or(timeout_error)?;
         let mut replies = outcome.unwrap_or(Err(lost))?.into_iter();
         Ok(replies.next().unwrap_or(Reply::Null))
@@ -286,7 +280,7 @@ impl From<Handle> for Backend {
 
 impl Source for Handle {
     fn freeze(&self) -> impl Future<Output = Result<Frozen, Error>> + Send {
-        self.query(|reply| Request::Control(Control::Freeze { reply }))
+        self.query(|reply| Control::Freeze { reply })
     }
 }
 
@@ -305,12 +299,13 @@ impl Store for Handle {
         }
         let permit = self.byte_limit(batch).map(|(limit, size)| limit.try_acquire_many_owned(size));
         let Ok(permit) = permit.transpose() else { return false };
+        let permit = permit.map(|permit| Box::new(permit) as Permit);
         // Do not merge reads that may be forwarded: they would share one limit on reply size.
         let is_routed_read =
             self.shared.routing == Routing::Forward && !batch.has_writes() && !batch.is_local();
         let may_merge =
             permit.is_none() && !is_routed_read && batch.may_merge_at(self.shared.feature_level());
-        self.shared.group_commit.push_batch(batch, slot, permit, may_merge, now.into());
+        self.shared.queue.push_batch(batch, slot, permit, may_merge, now.into());
         true
     }
 
@@ -336,7 +331,7 @@ impl Store for Handle {
     }
 
     fn followers(&self) -> Pending<'_, Followers> {
-        Box::pin(self.query(|reply| Request::WatchFollowers { reply }))
+        Box::pin(self.query(|reply| Control::WatchFollowers { reply }))
     }
 
     fn routing(&self) -> Routing {
@@ -362,7 +357,7 @@ impl Store for Handle {
 
 impl Admin for Handle {
     fn status(&self, digest: bool) -> Pending<'_, NodeStatus> {
-        Box::pin(self.query(move |reply| Request::Control(Control::Status { digest, reply })))
+        Box::pin(self.query(move |reply| Control::Status { digest, reply }))
     }
 
     fn save_status(&self) -> SaveStatus {
@@ -374,7 +369,7 @@ impl Admin for Handle {
             if member != self.cluster.borrow().node {
                 return Ok(self.inspector.call(self, &self.shared, member).await);
             }
-            self.query(|reply| Request::Control(Control::Inspect { reply })).await.map(Some)
+            self.query(|reply| Control::Inspect { reply }).await.map(Some)
         })
     }
 
@@ -386,16 +381,14 @@ impl Admin for Handle {
         Box::pin(async {
             match self.leader_status().await {
                 Some(status) => Ok(status),
-                None => {
-                    self.query(|reply| Request::Control(Control::ClusterStatus { reply })).await
-                }
+                None => self.query(|reply| Control::ClusterStatus { reply }).await,
             }
         })
     }
 
     fn site_state(&self) -> Pending<'_, SiteState> {
         Box::pin(async {
-            let state = self.query(|reply| Request::Control(Control::SiteState { reply })).await?;
+            let state = self.query(|reply| Control::SiteState { reply }).await?;
             Ok(SiteState { candidate: self.consent.candidate().map(|id| id.to_string()), ..state })
         })
     }

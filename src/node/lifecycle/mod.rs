@@ -38,7 +38,7 @@ use crate::driver::{Driver, Sources};
 use crate::handle::Handle;
 use crate::peers::{advertise, recency, reports, subscriptions};
 use crate::process::host::Host;
-use crate::requests::request::Control;
+use crate::requests::control::Control;
 use crate::servers::{Servers, listen, login};
 use crate::shared::{NodeShared, StopRequest};
 use crate::{shards, spanning};
@@ -119,14 +119,14 @@ pub(crate) async fn serve(
     let shared = Arc::new(NodeShared::new(&config, tls, host)?);
     let _io_threads = StopIoThreads(Arc::clone(&shared));
     let _sampling = sampler::start(&shared);
-    let (handle, requests) = Handle::new(known, Arc::clone(&shared));
+    let (handle, controls) = Handle::new(known, Arc::clone(&shared));
     tls_transition::follow(&config, shared.tls.as_ref(), &handle)?;
     let contacts = shared.contacts.subscribe();
     let _schedule = shared.backup_schedule.start(&config, handle.clone().into(), contacts)?;
     // Clients that connect while the log is replayed get an error, rather than a long wait.
     let servers = Servers::start(listeners, &handle, &config, &shared)?;
     shared.host.supervisor.loading();
-    let links = Links { cluster, shared: Arc::clone(&shared), requests, reports };
+    let links = Links { cluster, shared: Arc::clone(&shared), controls, reports };
     let Loaded { mut driver, sources, services, joiner } = tokio::select! {
         loaded = startup::load(&config, data_dir, &mut survey, links) => loaded?,
         _ = &mut stop => return Ok(stop_early(None, &shared).await),

@@ -1,5 +1,6 @@
-//! The path of a request to the event loop, and of its outcome back to the client.
+//! The requests to the event loop, as the threads of the clients see them. The
+//! [request path](raftkv_replica::requests) takes them from there.
 
-pub(crate) mod group_commit;
-pub(crate) mod request;
-pub(crate) mod responder;
+pub(crate) mod client;
+pub(crate) mod control;
+pub(crate) mod queue;

@@ -47,8 +47,11 @@ use crate::peers::contacts::Contacts;
 use crate::peers::recency::RecentReads;
 use crate::process::host::Host;
 use crate::process::io_threads::IoThreads;
-use crate::requests::group_commit::GroupCommit;
-use crate::requests::request::REQUEST_TIMEOUT;
+use crate::requests::queue::RequestQueue;
+
+/// How long an admitted request may wait for its outcome. A leader without a quorum steps down much
+/// sooner, so reaching this timeout points to a hung or full disk.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum StopRequest {
@@ -81,7 +84,7 @@ pub(crate) struct NodeShared {
     pub(crate) successor: Arc<Successor>,
     pub(crate) limits: Limits,
     pub(crate) working_memory: Arc<WorkingMemory>,
-    pub(crate) group_commit: GroupCommit,
+    pub(crate) queue: RequestQueue,
     pub(crate) io_threads: IoThreads,
     pub(crate) access: Arc<Access>,
     pub(crate) data_dir: PathBuf,
@@ -131,7 +134,7 @@ impl NodeShared {
         Ok(Self {
             host,
             working_memory: WorkingMemory::new(limits.working_memory_bytes(0)).into(),
-            group_commit: GroupCommit::new(Instant::now()),
+            queue: RequestQueue::new(Instant::now()),
             io_threads: IoThreads::start(config.clients.io_threads, limits.worker_threads())
                 .context("cannot start the I/O threads (--io-threads)")?,
             access: Arc::new(access),

@@ -193,6 +193,12 @@ impl Conversation {
         }
     }
 
+    /// Returns whether further commands of the client should be read.
+    #[must_use]
+    pub fn takes_input(&self) -> bool {
+        self.input == Input::Open && self.ending.is_none()
+    }
+
     /// Reports that the client has closed its side of the connection.
     pub fn end_input(&mut self, now_ms: u64) {
         let has_lasted =

@@ -25,6 +25,9 @@ use crate::queue::shrink;
 /// The interval of [`Link::tick`], and the number of ticks without input after which a link fails.
 pub const TICK_MS: u64 = 500;
 const SILENT_TICKS_MAX: u32 = 8;
+/// The same time as a limit for TCP, and the ticks after [`Link::tolerate_pauses`].
+pub const TCP_TIMEOUT_MS: u64 = TICK_MS * SILENT_TICKS_MAX as u64;
+const PAUSED_TICKS_MAX: u32 = 60;
 
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// The credit with which a stream begins, in each direction.
@@ -131,6 +134,7 @@ pub struct Link {
     /// The streams whose writes wait for the output to shrink, oldest first.
     waiting: VecDeque<StreamId>,
     silent_ticks: u32,
+    silent_ticks_max: u32,
     is_proven: bool,
     has_failed: bool,
 }
@@ -161,6 +165,7 @@ impl Link {
             arriving: (0, 0),
             waiting: VecDeque::new(),
             silent_ticks: 0,
+            silent_ticks_max: SILENT_TICKS_MAX,
             is_proven: false,
             has_failed: false,
         }
@@ -288,6 +293,12 @@ impl Link {
         count > 0
     }
 
+    /// Lets the other end be silent for much longer. The caller must have set [`TCP_TIMEOUT_MS`] on
+    /// the socket, which then detects a lost path, but not a process that is only paused.
+    pub fn tolerate_pauses(&mut self) {
+        self.silent_ticks_max = PAUSED_TICKS_MAX;
+    }
+
     /// Sends a heartbeat, and returns false if the other end has been silent for too long. Time is
     /// counted in ticks, so a pause of this process is not taken for silence.
     pub fn tick(&mut self) -> bool {
@@ -296,7 +307,7 @@ impl Link {
             put_frame(&mut self.output, 0, HEARTBEAT, &[]);
         }
         self.silent_ticks += 1;
-        self.silent_ticks <= SILENT_TICKS_MAX
+        self.silent_ticks <= self.silent_ticks_max
     }
 
     /// Closes all streams, because the socket is closed. Their readers get what has arrived.

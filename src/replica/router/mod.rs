@@ -6,8 +6,11 @@
 //!
 //! ```text
 //!   client ──► Router ── frames ──► Router ── job ──► Replica of the leader
-//!                └────── job ──► local Replica (follower reads; everything on the leader)
+//!                └────── job ──► local Replica (a retry, once this node leads)
 //! ```
+//!
+//! A first attempt that runs on this node, as on the leader or for a follower read, is not queued:
+//! [`Router::submit`] returns it, and it continues on the [request path](crate::requests).
 //!
 //! A request is retried when the leader changes, its link breaks, or it is refused. A write carries
 //! a [`DedupId`], so it takes effect at most once. The router chooses that ID, unless a proxy has.
@@ -57,7 +60,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::keyspace::command::{Batch, Position};
+use raftkv_storage::keyspace::command::Position;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::{Index, NodeId};
@@ -73,7 +76,7 @@ use watch::ProgressWatch;
 
 pub use holds::LONG_PAUSE_MS;
 pub use message::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
-pub use output::{JobId, Output};
+pub use output::{JobId, Output, Work};
 pub use receiver::reply_bytes_max;
 pub use withdrawal::{WITHDRAWN, Withdrawal};
 
@@ -125,6 +128,10 @@ impl Router {
     /// Sets the request timeout, 10 seconds by default. A request gets 2 more seconds per MiB.
     pub fn set_timeout_ms(&mut self, timeout_ms: u64) {
         self.timeout_ms = timeout_ms;
+    }
+
+    pub fn limits(&self) -> Limits {
+        self.limits
     }
 
     /// Pings the leader also without requests, so that a link that cannot be opened is noticed
@@ -233,6 +240,12 @@ impl Router {
         self.output.pop_front().or_else(|| self.sender.output.pop_front())
     }
 
+    /// Returns the next effect, and leaves it in place.
+    #[must_use]
+    pub fn peek_output(&self) -> Option<&Output> {
+        self.output.front().or_else(|| self.sender.output.front())
+    }
+
     /// Returns whether an effect is waiting.
     #[must_use]
     pub fn has_output(&self) -> bool {
@@ -251,22 +264,27 @@ impl Router {
 
 /// The clients of this node. Request IDs must increase in order of arrival.
 impl Router {
-    /// Routes a batch. The caller limits the bytes of unanswered requests.
-    pub fn submit(&mut self, id: RequestId, batch: Batch, replica: &mut Replica) {
-        let origin = batch.origin();
-        let request = Request::new(Command::Batch(Arc::new(batch)), origin);
-        self.sender.submit(id, request, replica);
+    /// Routes a request. Returns its first attempt, if the caller must run that on this node now.
+    /// No deadline runs while a command is blocked on a leader. The caller limits the bytes of
+    /// unanswered requests.
+    #[must_use]
+    pub fn submit(
+        &mut self,
+        id: RequestId,
+        work: Work,
+        replica: &mut Replica,
+    ) -> Option<(JobId, Work)> {
+        let (origin, command) = match work {
+            Work::Batch(batch) => (batch.origin(), Command::Batch(Arc::new(batch))),
+            Work::Blocking(call, origin) => (origin, Command::Blocking(*call)),
+        };
+        self.sender.submit(id, Request::new(command, origin), replica)
     }
 
     /// Returns the position of a batch that was just submitted, if another may follow it.
     #[must_use]
     pub fn position(&self, id: RequestId) -> Option<Position> {
         self.sender.position(id)
-    }
-
-    /// Routes a blocking command. No deadline runs while it is blocked on a leader.
-    pub fn block(&mut self, id: RequestId, call: BlockedCall, origin: u64, replica: &mut Replica) {
-        self.sender.submit(id, Request::new(Command::Blocking(call), origin), replica);
     }
 
     /// Cancels a blocking command. Its reply is nil, or the element that it has taken.
@@ -312,7 +330,7 @@ impl Router {
 
 /// Jobs.
 impl Router {
-    /// Submits the job of an [`Output::Block`] to the replica as `request`. Unlike
+    /// Submits a job with [`Work::Blocking`] to the replica as `request`. Unlike
     /// [`Replica::block`], this pops nothing for a follower that has stopped.
     pub fn start_blocking(
         &mut self,
@@ -328,7 +346,7 @@ impl Router {
         replica.block(request, call, origin, job.peer());
     }
 
-    /// Returns whether the batch of an [`Output::Execute`] must no longer be submitted. The caller
+    /// Returns whether the batch of an [`Output::Job`] must no longer be submitted. The caller
     /// then completes the job with [`WITHDRAWN`].
     pub fn is_withdrawn(&self, job: JobId) -> bool {
         match job.peer() {

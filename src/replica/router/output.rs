@@ -29,6 +29,15 @@ impl JobId {
     }
 }
 
+/// The commands of a request.
+#[derive(Debug)]
+pub enum Work {
+    Batch(Batch),
+    /// A blocking command, and its origin as in [`Batch::origin`]. A job with such work starts with
+    /// [`Router::start_blocking`](super::Router::start_blocking).
+    Blocking(Box<BlockedCall>, u64),
+}
+
 /// An effect for the caller to perform, in order.
 #[derive(Debug)]
 pub enum Output {
@@ -42,23 +51,9 @@ pub enum Output {
     ToLeader(NodeId, Frame<ToLeader>),
     /// Sends a frame back on a peer's stream.
     ToFollower(NodeId, Frame<ToFollower>),
-    /// Submits a batch to the replica. The caller may delay or refuse it.
-    Execute {
-        /// For [`Router::complete`](super::Router::complete).
-        job: JobId,
-        /// The commands.
-        batch: Batch,
-    },
-    /// Submits a blocking command, with [`Router::start_blocking`](super::Router::start_blocking).
-    /// The caller may refuse it.
-    Block {
-        /// For [`Router::complete`](super::Router::complete).
-        job: JobId,
-        /// The command.
-        call: BlockedCall,
-        /// See [`Batch::origin`].
-        origin: u64,
-    },
-    /// Cancels a blocking job, unless it has ended. It must not overtake its [`Output::Block`].
+    /// Runs an attempt on this node's replica. The caller may delay a batch, or refuse any work.
+    /// [`Router::complete`](super::Router::complete) takes the outcome.
+    Job(JobId, Work),
+    /// Cancels a job, unless it has ended. It must not overtake a blocking [`Output::Job`].
     Unblock(JobId),
 }

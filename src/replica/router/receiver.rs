@@ -17,7 +17,7 @@ use raftkv_storage::types::{Index, NodeId, Term};
 use super::holds::LONG_PAUSE_MS;
 use super::link::Link;
 use super::message::{Frame, Progress, ToFollower, ToLeader};
-use super::output::{JobId, Output};
+use super::output::{JobId, Output, Work};
 use super::upstream::leader_level;
 use super::waiters::Waiters;
 use crate::limits::Limits;
@@ -173,7 +173,7 @@ impl Receiver {
                     if let Some(dedup_id) = dedup_id {
                         batch.set_dedup_id(dedup_id);
                     }
-                    output.push_back(Output::Execute { job, batch });
+                    output.push_back(Output::Job(job, Work::Batch(batch)));
                 }
             }
             ToLeader::Block { tag, call } => {
@@ -187,7 +187,7 @@ impl Receiver {
                     self.complete(job, 0, Err(Error::NoLeader), output);
                 } else if self.admit(job, call.size(), call.dedup_id, replica, output) {
                     self.waiters.insert(job);
-                    output.push_back(Output::Block { job, call, origin: NOBODY });
+                    output.push_back(Output::Job(job, Work::Blocking(Box::new(call), NOBODY)));
                 }
             }
             ToLeader::Cancel(tag) => {

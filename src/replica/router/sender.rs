@@ -16,7 +16,7 @@ use super::held::HeldReplies;
 use super::holds::{DISCONNECT_MS, Holds};
 use super::message::{Tag, ToLeader};
 use super::order::Order;
-use super::output::{JobId, Output};
+use super::output::{JobId, Output, Work};
 use super::request::{Answer, Command, Destination, Request};
 use super::slots::Slots;
 use super::upstream::{Route, Upstream};
@@ -67,7 +67,13 @@ impl Sender {
         !self.requests.is_empty()
     }
 
-    pub(super) fn submit(&mut self, id: RequestId, mut request: Request, replica: &mut Replica) {
+    /// Returns the first attempt, if that runs on this node and overtakes no other.
+    pub(super) fn submit(
+        &mut self,
+        id: RequestId,
+        mut request: Request,
+        replica: &mut Replica,
+    ) -> Option<(JobId, Work)> {
         request.start_deadline(self.now_ms);
         if let Some(dedup_id) = request.dedup_id {
             replica.set_forwarded_origin(dedup_id, request.origin);
@@ -83,14 +89,19 @@ impl Sender {
         }
         let is_new = self.requests.insert(id, request).is_none();
         assert!(is_new, "a request ID was used twice");
+        let leads = self.upstream.route() == Route::Ready(Destination::Local);
         if let Some(error) = ended.and_then(|it| self.order.failure(it)) {
             self.finish(id, Err(error));
+        } else if self.output.is_empty() && (is_follower_read || leads && self.queued.is_empty()) {
+            let may_start = is_follower_read || self.prepare(id, Destination::Local, replica);
+            return may_start.then(|| self.begin_attempt(id, Destination::Local))?;
         } else if is_follower_read {
             self.send(id, Destination::Local);
         } else {
             self.queued.insert(id);
             self.dispatch(replica);
         }
+        None
     }
 
     pub(super) fn position(&self, id: RequestId) -> Option<Position> {
@@ -340,29 +351,34 @@ impl Sender {
     fn dispatch(&mut self, replica: &mut Replica) {
         let Route::Ready(target) = self.upstream.route() else { return };
         while let Some(id) = self.queued.pop_first() {
-            let Request { predecessor, dedup_id, is_in_doubt, is_abandoned, .. } =
-                self.requests[&id];
-            if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
-                continue;
-            }
-            if is_abandoned {
-                self.fail(id, WITHDRAWN);
-                continue;
-            }
-            if self.await_disconnect(id) {
-                continue;
-            }
-            // If the dedup record is gone, no replica can tell whether the write has run.
-            if is_in_doubt
-                && dedup_id.is_some_and(|it| replica.keyspace().cluster().may_have_forgotten(it))
-            {
-                self.fail(id, Error::Unknown);
-            } else if self.assign_dedup_id(id, replica) {
+            if self.prepare(id, target, replica) {
                 self.send(id, target);
-            } else {
-                self.fail(id, Error::Unavailable(Unavailable::Overloaded));
             }
         }
+    }
+
+    /// Returns whether the next attempt of a request may be sent. If not, it waits or has ended.
+    fn prepare(&mut self, id: RequestId, target: Destination, replica: &mut Replica) -> bool {
+        let Request { predecessor, dedup_id, is_in_doubt, is_abandoned, .. } = self.requests[&id];
+        if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
+            return false;
+        }
+        let error = if is_abandoned {
+            WITHDRAWN
+        } else if self.await_disconnect(id) {
+            return false;
+        } else if is_in_doubt
+            && dedup_id.is_some_and(|it| replica.keyspace().cluster().may_have_forgotten(it))
+        {
+            // The dedup record is gone, so no replica can tell whether the write has run.
+            Error::Unknown
+        } else if self.assign_dedup_id(id, replica) {
+            return true;
+        } else {
+            Error::Unavailable(Unavailable::Overloaded)
+        };
+        self.fail(id, error);
+        false
     }
 
     /// Gives a write its ID, unless it has one. Returns false if no slot is free.
@@ -379,6 +395,16 @@ impl Sender {
     }
 
     fn send(&mut self, id: RequestId, target: Destination) {
+        let local = self.begin_attempt(id, target);
+        self.output.extend(local.map(|(job, work)| Output::Job(job, work)));
+        if self.request(id).is_cancelled {
+            self.unblock(id);
+        }
+        self.queued.extend(self.order.successors(id));
+    }
+
+    /// Sends an attempt to the leader, or returns it if it runs on this node.
+    fn begin_attempt(&mut self, id: RequestId, target: Destination) -> Option<(JobId, Work)> {
         assert!(
             target == Destination::Local
                 || matches!(self.upstream.route(), Route::Ready(leader) if leader == target),
@@ -395,7 +421,7 @@ impl Sender {
         if request.predecessor.is_none() {
             request.follow(None);
         }
-        let Request { origin, attempt, is_cancelled, .. } = *request;
+        let Request { origin, attempt, .. } = *request;
         let tag = Tag { request: id, attempt };
         let job = JobId { source: None, tag };
         let dedup_id =
@@ -410,7 +436,7 @@ impl Sender {
                 if let Some(dedup_id) = dedup_id {
                     batch.set_dedup_id(dedup_id);
                 }
-                self.output.push_back(Output::Execute { job, batch });
+                return Some((job, Work::Batch(batch)));
             }
             (Command::Batch(batch), Destination::Peer(leader)) => {
                 let execute = ToLeader::Execute { tag, dedup_id, batch: Arc::clone(batch) };
@@ -418,17 +444,14 @@ impl Sender {
             }
             (Command::Blocking(call), Destination::Local) => {
                 let call = BlockedCall { dedup_id, ..call.clone() };
-                self.output.push_back(Output::Block { job, call, origin });
+                return Some((job, Work::Blocking(Box::new(call), origin)));
             }
             (Command::Blocking(call), Destination::Peer(leader)) => {
                 let call = BlockedCall { dedup_id, ..call.clone() };
                 self.upstream.send(leader, ToLeader::Block { tag, call }, &mut self.output);
             }
         }
-        if is_cancelled {
-            self.unblock(id);
-        }
-        self.queued.extend(self.order.successors(id));
+        None
     }
 
     /// Cancels the attempt in flight, if it is a blocking command, or a client of it has left.

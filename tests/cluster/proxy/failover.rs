@@ -141,3 +141,19 @@ fn sigterm_finishes_the_requests_in_flight() {
     assert_eq!(node.say("RPUSH jobs job"), "1");
     assert_eq!(node.say("LLEN jobs"), "1");
 }
+
+/// A monitor cannot move, so it shows whether the node has kept the link.
+#[test]
+fn proxy_that_was_paused_for_longer_than_a_lost_path_may_last_keeps_its_streams() {
+    let cluster = Cluster::ready(1, &[]);
+    let proxy = cluster.proxy(&[]);
+    let [mut monitor, mut client] = [(); 2].map(|()| proxy.resp());
+    check(&mut client, "PING -> PONG");
+    check(&mut monitor, "MONITOR -> OK");
+    proxy.signal(Signal::STOP);
+    std::thread::sleep(Duration::from_millis(5_500));
+    proxy.signal(Signal::CONT);
+    check(&mut client, "SET after pause -> OK");
+    assert!(receive(&mut monitor).contains("after"));
+    assert_eq!(proxy.metric("resumed_total"), 0);
+}

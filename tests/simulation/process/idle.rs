@@ -1,7 +1,8 @@
 //! Idle mode in a simulated process: the node's `Ticker` decides when ticks are delivered.
 //!
 //! The checks are that a sleep loses no tick, delays no heartbeat by much, and never ends in an
-//! election timeout. The ticker's clock is scaled, so that its `TICK` is one tick of the plan.
+//! election timeout, and that a process which has run all the time never finds a pause. The
+//! ticker's clock is scaled, so that its `TICK` is one tick of the plan.
 
 use std::time::Duration;
 
@@ -71,8 +72,11 @@ impl World {
             self.notify(at, period, ServerEvent::Tick);
         }
         let server = &mut self.servers[at];
-        let Some(Process { idle: Some(idle), replica, .. }) = &mut server.process else { return };
-        let time = idle.time(self.now);
+        let Some(Process { idle: Some(idle), replica, departures, .. }) = &mut server.process
+        else {
+            return;
+        };
+        let (time, (_, timer_at, last_period)) = (idle.time(self.now), idle.timer);
         if is_timer {
             idle.timer = (time, self.now, period);
             let is_due = replica.wake_at_ms().is_some_and(|ms| ms <= server.clock.now_ms(self.now));
@@ -83,6 +87,14 @@ impl World {
         idle.note_event(&event, time);
         let is_report = matches!(event, ServerEvent::Report { .. });
         if !matches!(event, ServerEvent::Turn) {
+            if let Some(pause) = idle.ticker.pause(time) {
+                if self.now - timer_at <= last_period {
+                    violation!("pause", "{} finds a pause of {pause:?} in error", self.names[at]);
+                } else if self.plan.mechanisms.detects_pauses {
+                    let ticks = (pause.as_micros() / TICK.as_micros()) as u64;
+                    departures.unreported_pause = Some(ticks * last_period);
+                }
+            }
             self.deliver_ticks(at, time);
         }
         self.handle_event(at, if is_timer { ServerEvent::Wake } else { event });
@@ -117,7 +129,7 @@ impl World {
         ));
         let was_follower = replica.raft().role() == Role::Follower;
         for tick in 1..=ticks {
-            self.route_event(at, ServerEvent::Tick);
+            self.report_pause(at);
             self.tick_replica(at, needs_housekeeping && tick == ticks);
         }
         let Some(Process { idle: Some(idle), replica, .. }) = &mut self.servers[at].process else {
@@ -148,9 +160,7 @@ impl World {
     /// Plans the next sleep, after a turn.
     pub(super) fn plan_sleep(&mut self, at: usize, has_sent_heartbeat: bool) {
         let Some(process) = &mut self.servers[at].process else { return };
-        if process.has_postponed()
-            || process.forwarding.as_ref().is_some_and(|it| it.router.is_backing_off())
-        {
+        if process.requests.has_waiting() || process.requests.router.is_backing_off() {
             process.note_work();
         }
         let Process { idle: Some(idle), replica, .. } = process else { return };

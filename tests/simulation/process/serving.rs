@@ -1,17 +1,20 @@
-//! Client request handling in a simulated process: pending requests, blocked clients and replies.
+//! Client requests in a simulated process: passes them to the node's request path, and checks the
+//! replica's outcomes and its blocked clients.
+
+use std::rc::Rc;
+use std::time::Duration;
 
 use raftkv_raft::Role;
-use raftkv_replica::event_loop::MergedOutcome;
-use raftkv_replica::router::JobId;
+use raftkv_replica::requests::{self, Arrival, Ticket};
+use raftkv_replica::router::{JobId, Work};
 use raftkv_replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::keyspace::command::{Batch, Position};
-use raftkv_storage::keyspace::waits::BlockedCall;
-use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_storage::types::Index;
-use raftkv_test_replicas::Shorthands;
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::types::{Index, NodeId};
 
 use super::Process;
+use super::forwarding::DEADLINE;
+use super::host::{Caller, CallerId};
 use crate::check::blocked::Liveness;
 use crate::check::logs::reads::check_read_index;
 use crate::check::violation;
@@ -20,53 +23,50 @@ use crate::requests::Request;
 use crate::workers::queues;
 use crate::world::{Event, ServerEvent, World};
 
-/// The server-side timeout of a request.
+/// The server-side timeout of a request, in redirect mode.
 const REQUEST_DEADLINE: u64 = 5 * SECOND;
 /// The cap on the timeout of a blocking command, including one that would block forever.
 const WAIT_MAX: u64 = 3 * SECOND;
 
-/// The receiver of an outcome.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Caller {
-    /// A client, and its number for the request.
-    Client(usize, u64),
-    Job(JobId),
-}
-
-/// A request that has no answer yet.
-pub(super) struct Waiting {
-    caller: Caller,
-    late: Error,
-    since: u64,
+/// A request or an attempt that the replica has, as the checks see it.
+pub(super) struct Submitted {
+    job: Option<JobId>,
+    is_write: bool,
+    commands: usize,
     /// The index that a read must reflect.
     committed: Index,
-}
-
-/// A pending blocking command.
-pub(super) struct Blocked {
-    waiting: Waiting,
-    /// The queue keys that it waits on. Any data in them is available to blocked clients.
-    keys: Vec<Vec<u8>>,
+    /// The queue keys on which a blocking command waits. Any data in them is available to it.
+    keys: Option<Vec<Vec<u8>>>,
     /// The liveness check, which starts when the first attempt has found no data.
     liveness: Option<Liveness>,
 }
 
-impl Process {
-    pub(crate) fn next_request(&mut self) -> RequestId {
-        self.requests += 1;
-        RequestId(self.requests)
+impl Submitted {
+    pub(super) fn of(request: &requests::Request<Caller>) -> Self {
+        let (is_write, commands, keys) = match request.work().unwrap() {
+            Work::Batch(batch) => (batch.has_writes(), batch.len(), None),
+            Work::Blocking(it, _) => (it.call.spec.is_write(), 1, Some(queues::keys_of(&it.call))),
+        };
+        Self { job: request.job(), is_write, commands, committed: 0, keys, liveness: None }
     }
 
-    /// Returns the client and the request number of each unanswered request.
-    pub(crate) fn who_waits(&self) -> Vec<(usize, u64)> {
-        let blocked = self.blocked.values().map(|blocked| &blocked.waiting);
-        let all = self.waiting.values().chain(blocked);
-        let direct = all.filter_map(|waiting| match waiting.caller {
-            Caller::Client(client, id) => Some((client, id)),
-            Caller::Job(_) => None,
-        });
-        let routed = self.forwarding.iter().flat_map(|forwarding| forwarding.callers());
-        direct.chain(routed).chain(self.merging.callers()).collect()
+    fn follower(&self) -> Option<NodeId> {
+        self.job?.peer()
+    }
+}
+
+impl Process {
+    pub(crate) fn next_request(&mut self) -> RequestId {
+        self.requests.next_id()
+    }
+
+    /// Returns the client and the request number of each unanswered request, as the process ends.
+    pub(crate) fn who_waits(&mut self) -> Vec<CallerId> {
+        let queued = self.merging.take_all();
+        let first = self.requests.all().flat_map(|request| request.clients().first());
+        let merged = self.requests.all().flat_map(|request| request.clients().iter().skip(1));
+        let queued = queued.iter().flat_map(|request| request.clients());
+        first.chain(queued).chain(merged).map(|caller| caller.id).collect()
     }
 
     /// Returns whether any blocking command is pending.
@@ -74,17 +74,9 @@ impl Process {
         !self.blocked.is_empty()
     }
 
-    /// Returns the request of a caller's batch.
-    pub(super) fn request_of(&self, caller: Caller) -> Option<RequestId> {
-        self.waiting.iter().find(|(_, waiting)| waiting.caller == caller).map(|(id, _)| *id)
-    }
-
-    /// Cancels the blocking command of a caller.
-    pub(super) fn unblock(&mut self, caller: Caller) {
-        let theirs = self.blocked.iter().find(|(_, blocked)| blocked.waiting.caller == caller);
-        if let Some((request, _)) = theirs {
-            self.replica.stop_waiting(*request);
-        }
+    fn blocked_caller(&self, id: CallerId) -> Option<&Caller> {
+        let blocking = self.requests.all().filter(|request| request.is_blocking());
+        blocking.flat_map(|request| request.clients()).find(|caller| caller.id == id)
     }
 }
 
@@ -96,170 +88,120 @@ impl World {
         let batch = call.as_ref().map_or_else(|| request.batch(&mut self.encoder), Batch::attempt);
         let key = process.next_request();
         self.checks.replies.takes((at, life, key.0), u32::try_from(client).expect("few clients"));
-        if let Some(window) = self.plan.mechanisms.merge_window.filter(|_| call.is_none()) {
-            return self.queue_batch(at, batch, (key, (client, id)), window);
-        }
-        if !self.dispatch_request(at, key, (client, id), batch, call) {
-            return;
-        }
-        let timeout = match timeout_ms {
-            None => return,
-            Some(0) => WAIT_MAX,
-            Some(timeout_ms) => timeout_ms.saturating_mul(MS).min(WAIT_MAX),
+        let caller = Caller {
+            id: (client, id),
+            key,
+            is_batched_write: call.is_none() && batch.has_writes(),
+            is_closed: false.into(),
+            routed: None,
+            sockets: Rc::clone(&process.sockets),
         };
-        self.notify(at, timeout, ServerEvent::StopWaiting(key));
+        let (Some(call), Some(timeout_ms)) = (call, timeout_ms) else {
+            return match self.plan.mechanisms.merge_window {
+                Some(window) => self.queue_batch(at, batch, caller, window),
+                None => self.start_request(at, requests::Request::of_batch(batch, caller)),
+            };
+        };
+        self.start_request(at, requests::Request::of_blocking((call, 0), key.0, false, caller));
+        if self.servers[at].process.as_ref().unwrap().blocked_caller((client, id)).is_some() {
+            let timeout = if timeout_ms == 0 { WAIT_MAX } else { timeout_ms.saturating_mul(MS) };
+            self.notify(at, timeout.min(WAIT_MAX), ServerEvent::StopWaiting(key));
+        }
     }
 
-    /// Passes a request to the router, or else submits it. Returns false if the disk is full.
-    pub(super) fn dispatch_request(
-        &mut self,
-        at: usize,
-        key: RequestId,
-        (client, id): (usize, u64),
-        mut batch: Batch,
-        call: Option<BlockedCall>,
-    ) -> bool {
-        if self.servers[at].process.as_ref().unwrap().forwarding.is_none() {
-            return self.submit(at, key, Caller::Client(client, id), batch, call);
-        }
-        if call.is_some() || self.admit_present(at, (key, (client, id)), &mut batch) {
-            self.route(at, key, (client, id), batch, call);
-        }
-        true
+    /// Passes a request to the stage after group commit.
+    pub(super) fn start_request(&mut self, at: usize, mut request: Box<requests::Request<Caller>>) {
+        request.next_at.get_or_insert(Duration::ZERO);
+        self.note_routed(at, &mut request);
+        self.run_requests(at, |requests, host| requests.accept(Arrival::Request(request), host));
     }
 
-    /// Submits the call, or else the batch, to the replica. Returns false if the disk is full.
-    pub(super) fn submit(
-        &mut self,
-        at: usize,
-        key: RequestId,
-        caller: Caller,
-        batch: Batch,
-        call: Option<BlockedCall>,
-    ) -> bool {
+    /// Ends the wait of a blocking command.
+    pub(super) fn stop_waiting(&mut self, at: usize, key: RequestId) {
+        let cancel = Arrival::Cancel(Ticket::Client(key.0));
+        self.run_requests(at, |requests, host| requests.accept(cancel, host));
+    }
+
+    /// Cancels the blocking command of a client that has disconnected.
+    pub(super) fn unblock(&mut self, at: usize, id: CallerId) {
+        if let Some(caller) = self.servers[at].process.as_ref().unwrap().blocked_caller(id) {
+            caller.is_closed.set(true);
+            self.stop_waiting(at, caller.key);
+        }
+    }
+
+    /// Advances the time of the request path. It fails the requests that have timed out.
+    pub(super) fn tick_requests(&mut self, at: usize) {
+        let now = self.uptime(at);
+        let Some(process) = &mut self.servers[at].process else { return };
+        process.note_capacity(now);
+        process.forwarding.iter_mut().for_each(|forwarding| forwarding.ticks += 1);
+        let timeout = if process.forwarding.is_some() { DEADLINE } else { REQUEST_DEADLINE };
+        self.call_requests(at, |requests, host| {
+            requests.tick(Duration::from_micros(timeout), host)
+        });
+    }
+
+    pub(super) fn note_submitted(&mut self, at: usize, id: RequestId, mut submitted: Submitted) {
+        if let Some(job) = submitted.job.filter(|job| job.peer().is_none()) {
+            self.check_attempt(at, job.request(), submitted.commands);
+        }
         let process = self.servers[at].process.as_mut().unwrap();
-        let late = if batch.has_writes() { Error::Unknown } else { Error::NoLeader };
-        let leads = process.replica.raft().role() == Role::Leader;
         // A follower is not told of a commit until a leader has applied it.
-        let committed =
-            if leads { self.checks.logs.committed() } else { self.checks.highest_applied };
-        let waiting = Waiting { caller, late, since: self.now, committed };
-        process.note_work();
-        if batch.has_writes() && call.is_none() && process.throttle.is_some() {
-            process.waiting.insert(key, waiting);
-            self.admit(at, key, batch);
-            return true;
+        submitted.committed = match process.replica.raft().role() {
+            Role::Leader => self.checks.logs.committed(),
+            _ => self.checks.highest_applied,
+        };
+        if submitted.keys.is_some() {
+            process.blocked.insert(id, submitted);
+            return;
+        } else if submitted.is_write {
+            process.check_admitted(id);
         }
-        if batch.has_writes() && process.is_full && leads {
-            self.answered(at, key, &waiting, Err(Error::Unavailable(Unavailable::NoSpace)));
-            return false;
-        }
-        if let Some(call) = call {
-            let keys = queues::keys_of(&call.call);
-            process.blocked.insert(key, Blocked { waiting, keys, liveness: None });
-            match (caller, &mut process.forwarding) {
-                (Caller::Job(job), Some(it)) => {
-                    it.router.start_blocking(job, key, call, 0, &mut process.replica)
-                }
-                _ => process.replica.block(key, call, 0, None),
-            }
-        } else {
-            process.waiting.insert(key, waiting);
-            process.replica.submit(key, batch);
-        }
-        true
+        process.waiting.insert(id, submitted);
     }
 
-    /// Fails the requests that have timed out. A router has its own deadlines.
-    pub(super) fn answer_late(&mut self, at: usize) {
-        let now = self.now;
-        while let Some(process) = &mut self.servers[at].process
-            && process.forwarding.is_none()
-            && let Some(oldest) = process.waiting.first_entry()
-            && now - oldest.get().since > REQUEST_DEADLINE
-        {
-            let (request, waiting) = oldest.remove_entry();
-            self.answered(at, request, &waiting, Err(waiting.late.clone()));
-        }
-    }
-
-    /// Tells shared connections the positions of their batches, so that later batches can follow
-    /// them.
-    pub(super) fn place(&mut self, at: usize, positions: &[(RequestId, Position)]) {
-        let Some(process) = &self.servers[at].process else { return };
-        for (request, position) in positions {
-            if let Some(Caller::Client(client, id)) =
-                process.waiting.get(request).map(|it| it.caller)
-            {
-                for caller in process.merging.joined(*request).chain([(client, id)]) {
-                    self.connections.place(caller, Some(*position));
-                }
-            }
-        }
-    }
-
-    /// Delivers the outcome of a request. It is dropped if the request has already timed out.
+    /// Checks the replica's outcome of a request, and passes it on.
     pub(super) fn answer(&mut self, at: usize, request: RequestId, outcome: Outcome) {
         let Some(process) = &mut self.servers[at].process else { return };
         if let Some(change) = process.changes.remove(&request) {
             return self.finish_change(at, change, &outcome);
         }
-        let blocked = process.blocked.remove(&request).map(|blocked| blocked.waiting);
-        let is_blocking = blocked.is_some();
-        if let Some(waiting) = blocked.or_else(|| process.waiting.remove(&request)) {
-            if let Caller::Job(job) = waiting.caller
-                && let Some(follower) = job.peer().filter(|_| is_blocking)
-            {
-                self.check_remote_pop(at, follower, &outcome);
-            }
-            self.answered(at, request, &waiting, outcome);
+        let submitted = process.blocked.remove(&request);
+        let Some(submitted) = submitted.or_else(|| process.waiting.remove(&request)) else {
+            return;
+        };
+        let (level, applied) =
+            (process.replica.keyspace().cluster().level, process.replica.applied());
+        if let Some(follower) = submitted.follower().filter(|_| submitted.keys.is_some()) {
+            self.check_remote_pop(at, follower, &outcome);
         }
-    }
-
-    fn answered(&mut self, at: usize, request: RequestId, waiting: &Waiting, outcome: Outcome) {
         if let Ok(replies) = &outcome {
-            let process = self.servers[at].process.as_ref();
             // A read barrier has no replies, and passes at any level.
-            if let Some(level) = process.map(|it| it.replica.keyspace().cluster().level)
-                && level < FeatureLevel::PREVIOUS
-                && !replies.is_empty()
-            {
+            if level < FeatureLevel::PREVIOUS && !replies.is_empty() {
                 violation!("feature level", "{} serves a client at level {level}", self.names[at]);
             }
-            let applied = process.map_or(0, |process| process.replica.applied());
-            if waiting.late == Error::Unknown {
+            if submitted.is_write {
                 self.checks.logs.acknowledges(self.names[at], applied);
             } else {
-                check_read_index(self.names[at], waiting.committed, applied);
+                check_read_index(self.names[at], submitted.committed, applied);
             }
         }
-        match waiting.caller {
-            Caller::Client(client, id) => self.answer_client(at, request, (client, id), outcome),
-            Caller::Job(job) => {
-                let Process { forwarding, replica, .. } =
-                    self.servers[at].process.as_mut().unwrap();
-                forwarding.as_mut().unwrap().router.complete(job, outcome, replica);
-            }
-        }
+        self.run_requests(at, |requests, host| requests.complete(request, outcome, host));
     }
 
-    pub(super) fn answer_client(
+    pub(super) fn answer_clients(
         &mut self,
         at: usize,
-        request: RequestId,
-        caller: (usize, u64),
+        mut request: Box<requests::Request<Caller>>,
         outcome: Outcome,
     ) {
-        let Process { merging, departures, .. } = self.servers[at].process.as_mut().unwrap();
-        let departed = departures.take(request);
-        let recipients =
-            merging.submitted.remove(&request).unwrap_or_else(|| vec![(request, caller)]);
-        let mut outcome = MergedOutcome::without(outcome, recipients.len(), &departed);
-        for (request, (client, id)) in recipients {
-            let sender = self.checks.replies.answers((at, self.servers[at].life, request.0));
+        self.check_routed(at, request.clients(), &outcome);
+        request.reply(outcome, |Caller { id: (client, id), key, .. }, outcome| {
+            let sender = self.checks.replies.answers((at, self.servers[at].life, key.0));
             assert!(sender as usize == client, "replies: to the wrong client");
-            self.reply(at, client, id, Some(outcome.take_next()));
-        }
+            self.reply(at, client, id, Some(outcome));
+        });
     }
 
     /// Sends a client its reply; `None` is a broken connection.
@@ -281,12 +223,8 @@ impl World {
         for request in begun {
             if let Some(blocked) = process.blocked.get_mut(request) {
                 blocked.liveness = Some(Liveness::default());
-                if let Caller::Job(job) = blocked.waiting.caller
-                    && let Some(call) = process.replica.blocked_call(*request)
-                {
-                    process.forwarding.as_mut().unwrap().router.blocked(job, call);
-                }
             }
+            process.requests.note_blocked(*request, &process.replica);
         }
         if process.blocked.is_empty()
             || process.replica.is_running_scripts()
@@ -299,14 +237,13 @@ impl World {
         let leads = raft.role() == Role::Leader;
         let (applied, last) = (process.replica.applied(), process.replica.status().last.index);
         let view = process.replica.view();
-        let is_remote =
-            |it: &Blocked| matches!(it.waiting.caller, Caller::Job(job) if job.peer().is_some());
         // A wake-up of a follower's client reserves its element for up to an election timeout.
-        let has_remote = process.blocked.values().any(is_remote);
+        let has_remote = process.blocked.values().any(|it| it.follower().is_some());
         let round_time = if has_remote { election_timeout } else { 0 };
         for blocked in process.blocked.values_mut() {
             let Some(liveness) = &mut blocked.liveness else { continue };
-            let keys = blocked.keys.iter().filter(|_| leads && !view.cluster().is_closed());
+            let keys =
+                blocked.keys.iter().flatten().filter(|_| leads && !view.cluster().is_closed());
             let there = keys.filter_map(|key| queues::there_is(&view, key)).collect();
             liveness.sees(there, applied, last, (self.now, round_time));
         }

@@ -1,8 +1,9 @@
-//! Proxies: runs the real `Conversation`, `Link`, `Slots` and `Nodes`, and performs their I/O.
+//! Proxies: runs the real decisions of `raftkv_proxy`, and performs their I/O.
 //!
 //! Links suffer the faults of their nodes, and also break at any byte. The node may then read the
 //! last request seconds later, and may never see the end of the link. The check is that every
-//! client that stays gets all its replies, unless a flood of sessions has dropped its record.
+//! client that stays gets all its replies, unless a flood of sessions has dropped its record. That
+//! includes a client that reads slowly, or sends a large command, while its proxy is out of memory.
 
 mod client;
 mod flood;
@@ -15,7 +16,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use raftkv_proxy::link::StreamId;
 use raftkv_proxy::protocol::{Greeting, NodeReport};
-use raftkv_proxy::{Address, Conversation, Ending, Nodes, Route, Slots, StreamAction};
+use raftkv_proxy::{
+    Address, Backpressure, Conversation, Ending, Memory, Nodes, Reading, Redial, Route, Slots,
+    StreamAction,
+};
 use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::View;
 use raftkv_test_support::random::Random;
@@ -38,6 +42,11 @@ const PIPELINE_MAX: usize = 5;
 const POLLS_PER_PIPELINE: u64 = 12;
 const POLLS_PER_BURST: u64 = 6;
 const POLLS_PER_DEPARTURE: u64 = 500;
+const POLLS_PER_SHORTAGE: u64 = 60;
+/// No client may be closed for a shortage of memory, or a pause in its reading, of this length.
+const SHORTAGE_MAX: u64 = 900 * MS;
+/// The size of an incomplete command, which exceeds what a connection may always hold.
+const LARGE_COMMAND_BYTES: usize = 1 << 20;
 
 /// All proxies of a run, with their links and clients.
 pub(crate) struct Proxies {
@@ -66,11 +75,18 @@ struct Proxy {
     /// The number of the last link to each node.
     links: BTreeMap<usize, usize>,
     connections: Vec<Connection>,
+    /// Until when the other clients hold all of its memory.
+    full_until: u64,
 }
 
 struct Connection {
     client: Client,
     conversation: Conversation,
+    backpressure: Backpressure,
+    redial: Redial,
+    /// Until when the client reads nothing.
+    deaf_until: u64,
+    partial_bytes: usize,
     /// The number of its link, and its stream there.
     stream: Option<(usize, StreamId)>,
     must_half_close: bool,
@@ -97,6 +113,7 @@ impl Proxies {
             next_probe_at: 0,
             links: BTreeMap::new(),
             connections: Vec::new(),
+            full_until: 0,
         };
         Some(Box::new(Self {
             all: (0..PROXIES).map(proxy).collect(),
@@ -153,29 +170,74 @@ impl Proxies {
             probe(world, &mut proxy.nodes);
             let route = proxy.nodes.route();
             if *route != before {
-                proxy.connections.iter_mut().for_each(|it| self.follow_route(world, it, route));
+                proxy
+                    .connections
+                    .iter_mut()
+                    .for_each(|it| self.follow_route(world, it, (&before, route)));
             }
         }
         if world.chaos && proxy.connections.len() < CLIENTS_PER_PROXY {
             self.opened_clients += 1;
             let (client, id) = (Client::new(self.opened_clients), proxy.slots.acquire().unwrap());
             let conversation = Conversation::new(id, TIMEOUT / MS, now_ms);
-            let (stream, must_half_close, has_left) = (None, false, false);
-            let connection = Connection { client, conversation, stream, must_half_close, has_left };
-            proxy.connections.push(connection);
+            let has_large_command = world.plan.mechanisms.proxies_push_back && self.random.coin();
+            proxy.connections.push(Connection {
+                client,
+                conversation,
+                backpressure: Backpressure::default(),
+                redial: Redial::default(),
+                deaf_until: 0,
+                partial_bytes: if has_large_command { LARGE_COMMAND_BYTES } else { 0 },
+                stream: None,
+                must_half_close: false,
+                has_left: false,
+            });
         }
         let is_burst = self.has_bursts && self.random.one_in(POLLS_PER_BURST);
+        let is_full = self.is_short(world, &mut proxy.full_until);
+        let memory = Memory { used_bytes: usize::from(is_full) << 30, limit_bytes: 1 << 30 };
         for connection in &mut proxy.connections {
-            self.poll_client(world, connection, is_burst);
+            let Connection { conversation, backpressure, partial_bytes, .. } = connection;
+            match backpressure.read_client(conversation, *partial_bytes, memory, now_ms) {
+                Reading::Now => self.poll_client(world, connection, is_burst),
+                Reading::Later if conversation.takes_input() => {
+                    world.count(Case::ProxyBackpressure)
+                }
+                Reading::Later | Reading::OutOfMemory => {}
+            }
             self.open_stream(world, connection, proxy.nodes.route(), &mut proxy.links);
-            self.poll_stream(world, connection, &proxy.nodes);
-            let Connection { client, conversation, .. } = connection;
-            client.receive(&conversation.to_client.split(), &mut world.checks.queues);
+            self.poll_stream(world, connection, &proxy.nodes, memory);
+            self.write_client(world, connection, memory);
         }
         for ended in proxy.connections.extract_if(.., |it| it.conversation.ending().is_some()) {
             proxy.slots.release(ended.conversation.last_id());
             self.end_connection(world, ended);
         }
+    }
+
+    /// Returns whether a shortage lasts. Otherwise it sometimes plans one, from the next poll on.
+    fn is_short(&mut self, world: &World, until: &mut u64) -> bool {
+        let is_short = world.now < *until;
+        if !is_short
+            && world.plan.mechanisms.proxies_push_back
+            && self.random.one_in(POLLS_PER_SHORTAGE)
+        {
+            *until = world.now + self.random.below_u64(SHORTAGE_MAX);
+        }
+        is_short
+    }
+
+    fn write_client(&mut self, world: &mut World, connection: &mut Connection, memory: Memory) {
+        let Connection { client, conversation, backpressure, deaf_until, partial_bytes, .. } =
+            connection;
+        let is_full = self.is_short(world, deaf_until)
+            && !conversation.to_client.is_empty()
+            && conversation.ending().is_none();
+        if !is_full {
+            client.receive(&conversation.to_client.split(), &mut world.checks.queues);
+        }
+        backpressure.note_write(conversation, (is_full, false), memory, world.now / MS);
+        backpressure.count_memory(conversation, *partial_bytes, memory);
     }
 
     fn poll_client(&mut self, world: &mut World, connection: &mut Connection, is_burst: bool) {
@@ -208,10 +270,17 @@ impl Proxies {
         route: &Route,
         links: &mut BTreeMap<usize, usize>,
     ) {
-        // After a failed stream, the real proxy also turns to nodes other than the best.
-        if connection.stream.is_none()
-            && let Some(node) = route.candidate(self.random.pick(&[0, 0, 1, 2]))
-        {
+        if connection.stream.is_some() {
+            return;
+        }
+        let node = match world.plan.mechanisms.proxies_push_back {
+            true => connection.redial.due_node(route, world.now / MS),
+            // This makes streams to nodes other than the best more frequent.
+            false => route.candidate(self.random.pick(&[0, 0, 1, 2])),
+        };
+        if let Some(node) = node {
+            connection.redial.note_dialing(node.clone());
+            connection.redial.note_open(world.now / MS);
             let at = usize::from(node.port);
             let number = links.entry(at).or_insert(0);
             if self.links.get(number).is_none_or(|link| link.proxy.has_failed()) {
@@ -228,19 +297,30 @@ impl Proxies {
     }
 
     /// Passes bytes between a conversation and its stream.
-    fn poll_stream(&mut self, world: &mut World, connection: &mut Connection, nodes: &Nodes) {
+    fn poll_stream(
+        &mut self,
+        world: &mut World,
+        connection: &mut Connection,
+        nodes: &Nodes,
+        memory: Memory,
+    ) {
         let (conversation, now_ms) = (&mut connection.conversation, world.now / MS);
         let Some((number, id)) = connection.stream else {
             conversation.advance(nodes.commit_index(), now_ms);
             return;
         };
         let link = &mut self.links.get_mut(&number).unwrap().proxy;
-        let bytes = read_some(link, id, &mut self.random);
-        conversation.receive(bytes.as_deref().unwrap_or_default(), usize::MAX, now_ms);
+        let mut bytes = Some(Vec::new());
+        if let Some(held_bytes_max) = connection.backpressure.read_node(conversation, memory) {
+            bytes = read_some(link, id, &mut self.random);
+            conversation.receive(bytes.as_deref().unwrap_or_default(), held_bytes_max, now_ms);
+            connection.redial.note_input(conversation);
+        }
         let action = conversation.advance(nodes.commit_index(), now_ms);
         write_all(link, id, &mut conversation.to_node);
         connection.must_half_close |= action == StreamAction::HalfClose;
         if bytes.is_none() || action == StreamAction::Close {
+            connection.redial.note_closed(conversation, nodes.route(), now_ms);
             self.close_stream(world, connection);
         } else if conversation.to_node.is_empty() && std::mem::take(&mut connection.must_half_close)
         {
@@ -248,12 +328,9 @@ impl Proxies {
         }
     }
 
-    fn follow_route(&mut self, world: &mut World, connection: &mut Connection, route: &Route) {
-        connection.conversation.note_service(route.serving > 0, world.now / MS);
-        let Some((number, _)) = connection.stream else { return };
-        match route.rank(&address(self.links[&number].server)) {
-            Some(rank) => connection.conversation.plan_move(rank, world.now / MS),
-            None => self.close_stream(world, connection),
+    fn follow_route(&mut self, world: &mut World, it: &mut Connection, routes: (&Route, &Route)) {
+        if !it.redial.follow(&mut it.conversation, routes, world.now / MS) {
+            self.close_stream(world, it);
         }
     }
 
@@ -261,7 +338,6 @@ impl Proxies {
         let Some((number, id)) = connection.stream.take() else { return };
         self.links.get_mut(&number).unwrap().proxy.close(id);
         connection.must_half_close = false;
-        connection.conversation.disconnect(world.now / MS);
         let text = || format!("{} loses its stream on link {number}", connection.client.name);
         world.trace.note(world.now, &[0xd4, number as u64], text);
     }

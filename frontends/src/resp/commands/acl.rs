@@ -20,7 +20,7 @@ use super::command::differences;
 use super::help::help;
 use crate::login::Login;
 use crate::resp::codec::scanner;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
 use crate::services::access::{self, Access, FileError};
@@ -48,7 +48,7 @@ impl Acl<'_> {
         db: DbIndex,
         subcommand: &str,
         args: &[&[u8]],
-    ) -> Result<Reply, Reply> {
+    ) -> Result<Reply, Failure> {
         let log = &self.shared.access.log;
         Ok(match (subcommand, &args[1..]) {
             ("setuser", [name, rules @ ..]) => self.set_user(name, rules).await?,
@@ -86,15 +86,13 @@ impl Acl<'_> {
         })
     }
 
-    pub(super) fn users(self) -> Result<Arc<Users>, Reply> {
+    pub(super) fn users(self) -> Result<Arc<Users>, Failure> {
         let in_force = self.shared.access.in_force();
-        in_force
-            .map(|it| it.users)
-            .ok_or_else(|| self.shared.keyless_error(&Error::Unavailable(Unavailable::Loading)))
+        in_force.map(|it| it.users).ok_or_else(|| Error::Unavailable(Unavailable::Loading).into())
     }
 
     /// `CONFIG SET requirepass`.
-    pub(super) async fn set_password(self, password: &[u8]) -> Result<(), Reply> {
+    pub(super) async fn set_password(self, password: &[u8]) -> Result<(), Failure> {
         let is_open = self.users()?.get(DEFAULT_USER).is_some_and(User::needs_no_password);
         if password.is_empty() && is_open && !self.is_sharded() {
             return Ok(());
@@ -104,7 +102,7 @@ impl Acl<'_> {
     }
 
     /// `CONFIG SET acl-pubsub-default`.
-    pub(super) async fn set_all_channels_by_default(self, all: bool) -> Result<(), Reply> {
+    pub(super) async fn set_all_channels_by_default(self, all: bool) -> Result<(), Failure> {
         if self.users()?.has_all_channels_by_default() != all || self.is_sharded() {
             let change = Operation::AllChannelsByDefault(all).into();
             self.commit(change, "CONFIG SET acl-pubsub-default").await?;
@@ -117,10 +115,12 @@ impl Acl<'_> {
         self.shared.backend.services.shards.is_some()
     }
 
-    async fn set_user(self, name: &[u8], rules: &[&[u8]]) -> Result<Reply, Reply> {
+    async fn set_user(self, name: &[u8], rules: &[&[u8]]) -> Result<Reply, Failure> {
         check_name(name)?;
         if rules.iter().map(|rule| rule.len()).sum::<usize>() > RULES_BYTES_MAX {
-            return Err(Reply::error(format!("ERR the rules exceed {RULES_BYTES_MAX} bytes")));
+            return Err(
+                Reply::error(format!("ERR the rules exceed {RULES_BYTES_MAX} bytes")).into()
+            );
         }
         let rules =
             access::parse_rules(rules, check_command_name).map_err(|error| error.reply())?;
@@ -129,13 +129,17 @@ impl Acl<'_> {
     }
 
     /// A file without users changes nothing, and is an error if it would have deleted a user.
-    async fn load(self) -> Result<Reply, Reply> {
+    async fn load(self) -> Result<Reply, Failure> {
         let users = self.with_file(Access::read_file).await?;
         self.prepare().await?;
         let before = self.shared.access.applied();
         if users.is_empty() {
             let has_only_default = before.iter().all(|(name, _)| name == DEFAULT_USER);
-            return if has_only_default { Ok(Reply::Ok) } else { Err(Reply::error(EMPTY_FILE)) };
+            return if has_only_default {
+                Ok(Reply::Ok)
+            } else {
+                Err(Reply::error(EMPTY_FILE).into())
+            };
         }
         let seed = self.shared.access.file_seed(users.clone());
         let reply = self.commit_file(seed, Operation::Replace(users), "ACL LOAD").await;
@@ -144,7 +148,7 @@ impl Acl<'_> {
     }
 
     /// Also marks the new file as applied, or the next start would undo all later changes.
-    async fn save(self) -> Result<Reply, Reply> {
+    async fn save(self) -> Result<Reply, Failure> {
         self.shared.access.file_path().ok_or(Reply::error(NO_FILE))?;
         self.prepare().await?;
         let users = self.users()?;
@@ -159,7 +163,7 @@ impl Acl<'_> {
         seed: Change,
         operation: Operation,
         action: &str,
-    ) -> Result<Reply, Reply> {
+    ) -> Result<Reply, Failure> {
         let note = |is_applied| {
             let seed = seed.clone();
             self.with_file(move |access| {
@@ -176,20 +180,17 @@ impl Acl<'_> {
     async fn with_file<T: Send + 'static>(
         self,
         work: impl FnOnce(&Access) -> Option<Result<T, FileError>> + Send + 'static,
-    ) -> Result<T, Reply> {
+    ) -> Result<T, Failure> {
         let access = Arc::clone(&self.shared.access);
         let done = contain::on_worker("acl", move || work(&access)).await;
-        let done = done
-            .ok_or_else(|| self.shared.keyless_error(&Error::Unknown))?
-            .ok_or(Reply::error(NO_FILE))?;
-        done.map_err(|error| Reply::error(format!("ERR {error}")))
+        let done = done.ok_or(Error::Unknown)?.ok_or(Reply::error(NO_FILE))?;
+        done.map_err(|error| Reply::error(format!("ERR {error}")).into())
     }
 
     /// Waits for a leader, and commits this node's seeds, which would otherwise override a change.
-    async fn prepare(self) -> Result<(), Reply> {
+    async fn prepare(self) -> Result<(), Failure> {
         let ServerState { backend, access, .. } = self.shared;
-        let passed = barrier::pass(backend, self.client, barrier::DEADLINE).await;
-        passed.map_err(|error| self.shared.keyless_error(&error))?;
+        barrier::pass(backend, self.client, barrier::DEADLINE).await?;
         // With shards, the node commits the users from flags itself, because a new shard 0 may
         // first have to inherit the old users.
         for seed in if self.is_sharded() { Vec::new() } else { access.pending_seeds() } {
@@ -199,7 +200,7 @@ impl Acl<'_> {
     }
 
     /// Commits a change, and returns its reply once this node has applied it.
-    async fn commit(self, change: Change, action: &str) -> Result<Reply, Reply> {
+    async fn commit(self, change: Change, action: &str) -> Result<Reply, Failure> {
         self.prepare().await?;
         self.login.audit(action);
         self.client.set_changing_users(true);
@@ -211,27 +212,28 @@ impl Acl<'_> {
         reply
     }
 
-    async fn submit(self, change: Change) -> Result<Reply, Reply> {
+    async fn submit(self, change: Change) -> Result<Reply, Failure> {
         if !self.is_sharded() {
             let mut batch = Batch::changing_users(&change);
             self.login.attach_caller(&mut batch);
             return self.execute(batch).await;
         }
         let caller = self.login.caller().ok_or(NO_AUTH)?.as_ref().clone();
-        self.result(self.shared.backend.admin.change_sharded_users(change, caller).await)
+        result(self.shared.backend.admin.change_sharded_users(change, caller).await)
     }
 
-    async fn execute(self, mut batch: Batch) -> Result<Reply, Reply> {
+    async fn execute(self, mut batch: Batch) -> Result<Reply, Failure> {
         batch.set_forwardable();
         let outcome = self.shared.backend.store.execute(batch).await;
-        self.result(outcome.map(|mut replies| replies.pop().unwrap_or(Reply::Ok)))
+        result(outcome.map(|mut replies| replies.pop().unwrap_or(Reply::Ok)))
     }
+}
 
-    fn result(self, outcome: Result<Reply, Error>) -> Result<Reply, Reply> {
-        match outcome.map_err(|error| self.shared.keyless_error(&error))? {
-            error @ Reply::Error(_) => Err(error),
-            reply => Ok(reply),
-        }
+/// Returns the store's reply, unless it is an error.
+fn result(outcome: Result<Reply, Error>) -> Result<Reply, Failure> {
+    match outcome? {
+        error @ Reply::Error(_) => Err(error.into()),
+        reply => Ok(reply),
     }
 }
 
@@ -327,7 +329,7 @@ fn dry_run(
     user_name: &[u8],
     name: &[u8],
     args: &[&[u8]],
-) -> Result<Reply, Reply> {
+) -> Result<Reply, Failure> {
     let users = acl.users()?;
     let not_found = |kind: &str, name| Reply::error_quoting(kind, name, "' not found");
     let user = users.get(user_name).ok_or_else(|| not_found("ERR User '", user_name))?;

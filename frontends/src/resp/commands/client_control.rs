@@ -6,11 +6,12 @@
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, lookup};
+use raftkv_storage::outcome::Error;
 
 use super::outcome::Outcome;
 use super::{classify, client};
 use crate::backend::PeerOutcome;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::Session;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
@@ -29,13 +30,13 @@ pub(super) async fn run(
         return run_here(session, shared, me, subcommand, args).await;
     }
     if subcommand == "pause" {
-        return pause_all(shared, args).await.unwrap_or_else(|error| error).into();
+        return pause_all(shared, args).await.into();
     }
     let outcome = run_here(session, shared, me, subcommand, args).await;
     let closes = matches!(outcome, Outcome::Close(_));
-    let reply = extend(shared, subcommand, args, outcome.into_element()).await;
-    let reply = reply.unwrap_or_else(|error| error);
-    if closes { Outcome::Close(reply) } else { reply.into() }
+    let outcome =
+        Outcome::from(extend(shared, subcommand, args, outcome.into_element(shared)).await);
+    if closes { Outcome::Close(outcome.into_element(shared)) } else { outcome }
 }
 
 /// Runs the command that another member has received. See `SessionCalls::control_clients`.
@@ -49,7 +50,7 @@ pub(in crate::resp) async fn run_for_peer(shared: &ServerState, args: &[&[u8]]) 
         return pause_here(shared, args).await.err().unwrap_or(Reply::Integer(0));
     }
     let (mut session, nobody) = (Session::default(), Client::new(0, String::new(), String::new()));
-    match run_here(&mut session, shared, &nobody, subcommand, args).await.into_element() {
+    match run_here(&mut session, shared, &nobody, subcommand, args).await.into_element(shared) {
         count @ Reply::Integer(_) => count,
         // The sender has checked the syntax, so an error means that no client or user matches.
         reply => Reply::Integer((subcommand == "kill" && reply == Reply::Ok).into()),
@@ -77,7 +78,7 @@ async fn extend(
     subcommand: &str,
     args: &[&[u8]],
     own: Reply,
-) -> Result<Reply, Reply> {
+) -> Result<Reply, Failure> {
     let is_by_address = subcommand == "kill" && args.len() == 2;
     let names_one = is_by_address
         || subcommand == "unblock"
@@ -99,13 +100,14 @@ async fn extend(
     })
 }
 
-async fn pause_all(shared: &ServerState, args: &[&[u8]]) -> Result<Reply, Reply> {
+async fn pause_all(shared: &ServerState, args: &[&[u8]]) -> Result<Reply, Failure> {
     client::parse_pause(args[0], &args[1..])?;
     let others = run_on_peers(shared, args, true).await?;
     if !others.is_cancelled {
         pause_here(shared, args).await?;
     }
-    check_confirmed(&others).map(|()| Reply::Ok)
+    check_confirmed(&others)?;
+    Ok(Reply::Ok)
 }
 
 /// Begins this node's part of a pause of all members, and waits for the writes that have begun.
@@ -127,10 +129,9 @@ async fn run_on_peers(
     shared: &ServerState,
     args: &[&[u8]],
     needs_all: bool,
-) -> Result<PeerOutcome, Reply> {
+) -> Result<PeerOutcome, Error> {
     let words = args.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-    let outcome = shared.backend.admin.control_peer_clients(words, needs_all).await;
-    outcome.map_err(|error| shared.keyless_error(&error))
+    shared.backend.admin.control_peer_clients(words, needs_all).await
 }
 
 fn check_confirmed(others: &PeerOutcome) -> Result<(), Reply> {

@@ -23,7 +23,7 @@ use crate::cluster::status::Status;
 use crate::cluster::{Cluster, Member};
 use crate::login::Login;
 use crate::resp::codec::scanner;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 
@@ -57,17 +57,17 @@ pub(super) async fn run(
     login: &Login,
     subcommand: &str,
     args: &[&[u8]],
-) -> Reply {
+) -> Result<Reply, Failure> {
     let (cluster, host) = (shared.backend.cluster(), client.local_host());
     let topology = Topology::new(&shared.backend.services, &cluster).seen_from(host.as_deref());
-    match subcommand {
+    Ok(match subcommand {
         // A loading node knows neither the leader nor the live members. Clients then ask another
         // node.
         "slots" | "nodes" | "shards" | "replicas" | "slaves" if cluster.loading => {
             errors::reply(&Error::Unavailable(Unavailable::Loading), &cluster, errors::NO_KEY_SLOT)
         }
         "slots" | "nodes" | "shards" | "replicas" | "slaves" => {
-            describe(shared, &topology, subcommand, args).await.unwrap_or_else(|error| error)
+            describe(shared, &topology, subcommand, args).await?
         }
         "info" => Reply::Verbatim(info(shared, &topology).into()),
         "myid" if let Some([new, ..]) = topology.successors().as_deref() => {
@@ -76,32 +76,27 @@ pub(super) async fn run(
         "myid" => Reply::bulk(node_id(cluster.node)),
         "myshardid" => Reply::bulk(shard_id(&cluster)),
         "keyslot" => Reply::Integer(errors::slot(args[0]).into()),
-        "countkeysinslot" => match slot(args[0]) {
-            Ok(Some(slot)) => query_slot(shared, login, slot, slots::count(slot)).await,
-            Ok(None) => Reply::error("ERR Invalid slot"),
-            Err(error) => error,
+        "countkeysinslot" => match slot(args[0])? {
+            Some(slot) => query_slot(shared, login, slot, slots::count(slot)).await?,
+            None => Reply::error("ERR Invalid slot"),
         },
-        "getkeysinslot" => match (slot(args[0]), scanner::integer(args[1])) {
-            (Ok(Some(slot)), Some(count @ 0..)) => {
+        "getkeysinslot" => match (slot(args[0])?, scanner::integer(args[1])) {
+            (Some(slot), Some(count @ 0..)) => {
                 let limit = usize::try_from(count).unwrap_or(usize::MAX);
-                query_slot(shared, login, slot, slots::keys(slot, limit)).await
+                query_slot(shared, login, slot, slots::keys(slot, limit)).await?
             }
-            (Ok(_), Some(_)) => Reply::error("ERR Invalid slot or number of keys"),
-            (Err(error), _) => error,
+            (_, Some(_)) => Reply::error("ERR Invalid slot or number of keys"),
             (_, None) => errors::not_an_integer(),
         },
-        "slot-stats" => match Selection::parse(args) {
-            Ok(slots) => {
-                let counts = query_slot(shared, login, 0, slots::counts()).await;
-                slots.reply(counts, &topology.own().slots)
-            }
-            Err(error) => error,
-        },
-        "failover" => failover::to_this_node(shared, &cluster, args).await,
+        "slot-stats" => {
+            let slots = Selection::parse(args)?;
+            slots.reply(query_slot(shared, login, 0, slots::counts()).await?, &topology.own().slots)
+        }
+        "failover" => failover::to_this_node(shared, &cluster, args).await?,
         "links" => Reply::Array(Vec::new()),
         "help" => help(HELP),
         _ => Reply::unknown_subcommand("cluster", subcommand.as_bytes()),
-    }
+    })
 }
 
 /// Runs a subcommand that describes the groups. It never gives a partial or disputed map.
@@ -161,16 +156,19 @@ fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
 }
 
 /// Runs a query on the keys of a slot. The keyspace has no slot index, so this scans all keys.
-async fn query_slot(shared: &ServerState, login: &Login, slot: u16, mut batch: Batch) -> Reply {
+async fn query_slot(
+    shared: &ServerState,
+    login: &Login,
+    slot: u16,
+    mut batch: Batch,
+) -> Result<Reply, Failure> {
     if let Some(refusal) = shared.backend.services.shards.as_ref().and_then(|it| it.refusal()) {
-        return errors::not_serving(&refusal);
+        return Err(Failure::Shard(refusal));
     }
     login.attach_caller(&mut batch);
     batch.allow_follower_read();
-    match shared.backend.store.execute(batch).await {
-        Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),
-        Err(error) => shared.error_reply(&error, &shared.backend.cluster(), slot),
-    }
+    let outcome = shared.backend.store.execute(batch).await;
+    Ok(outcome.map_err(|error| Failure::Store(error, slot))?.pop().unwrap_or(Reply::Null))
 }
 
 /// Returns the 40 hexadecimal digits that stand for a node: the same on every node, and for ever.

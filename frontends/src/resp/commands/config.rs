@@ -19,12 +19,12 @@ use raftkv_support::text::setting_mistakes::{check_cache_prefixes, check_maxmemo
 
 use super::acl::Acl;
 use super::help::help;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::shared::parameters::{Parameters, REDACTED, cluster_limit, is_pattern, refusal};
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
 
-pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply {
+pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Result<Reply, Failure> {
     let Acl { shared, client, .. } = acl;
     let names = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let mut health = None;
@@ -34,7 +34,7 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
     } else if args.iter().any(|arg| cluster_limit(arg).is_some()) {
         barrier::catch_up(&shared.backend, client).await;
     }
-    match subcommand {
+    Ok(match subcommand {
         "get" => {
             // A connection on another thread could store older replicated values meanwhile.
             let parameters = shared.parameters.snapshot();
@@ -47,7 +47,8 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
         }
         "set" => {
             store_replicated(&shared.parameters, health);
-            set(acl, args).await.err().unwrap_or(Reply::Ok)
+            set(acl, args).await?;
+            Reply::Ok
         }
         "resetstat" => {
             shared.scripts.collect_calls(&shared.metrics);
@@ -61,7 +62,7 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
         "rewrite" => Reply::error("ERR The server is running without a config file"),
         "help" => help(HELP),
         _ => Reply::unknown_subcommand("config", subcommand.as_bytes()),
-    }
+    })
 }
 
 /// Fetches the replicated settings, if the store has any. Without a leader they may be stale.
@@ -122,23 +123,22 @@ async fn set_replicated(
     acl: Acl<'_>,
     changes: Vec<(&'static str, String)>,
     build: impl Fn(&[(&'static str, String)]) -> Batch,
-) -> Result<(), Reply> {
+) -> Result<(), Failure> {
     let Acl { shared, client, .. } = acl;
-    let failed = |error| shared.keyless_error(&error);
-    barrier::pass(&shared.backend, client, barrier::DEADLINE).await.map_err(failed)?;
-    let health = shared.backend.admin.health().await.map_err(failed)?;
+    barrier::pass(&shared.backend, client, barrier::DEADLINE).await?;
+    let health = shared.backend.admin.health().await?;
     let Some(now) = health.map(replicated_settings) else { return Ok(()) };
     if changes.iter().all(|change| now.contains(change)) {
         return Ok(());
     }
-    match replicate(acl, build(&changes)).await.map_err(failed)? {
-        error @ Reply::Error(_) => Err(error),
+    match replicate(acl, build(&changes)).await? {
+        error @ Reply::Error(_) => Err(error.into()),
         _ => Ok(()),
     }
 }
 
 /// Replicates a new limit; `None` returns to the default.
-async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
+async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Failure> {
     let shared = acl.shared;
     // Like any other write, it waits briefly for an election.
     let mut cluster = shared.backend.store.cluster();
@@ -149,9 +149,9 @@ async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
     let health = shared.backend.admin.health().await.unwrap_or_default();
     let in_force = health.filter(|health| Some(health.maxmemory) == bytes);
     match (outcome, in_force) {
-        (Ok(error @ Reply::Error(_)), _) => Err(error),
+        (Ok(error @ Reply::Error(_)), _) => Err(error.into()),
         (Ok(_), _) | (Err(Error::NotLeader { .. } | Error::NoLeader), Some(_)) => Ok(()),
-        (Err(error), _) => Err(shared.keyless_error(&error)),
+        (Err(error), _) => Err(error.into()),
     }
 }
 
@@ -174,7 +174,7 @@ async fn set_limits(acl: Acl<'_>, changes: &mut Vec<(&'static str, String)>) -> 
 /// CONFIG SET. The settings that the leader may still refuse go first: the limits that need memory,
 /// and then those that need the higher feature level. A lower `maxmemory` goes last, because it
 /// evicts from the cache that is in force.
-async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
+async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Failure> {
     let shared = acl.shared;
     let mut changes = shared.parameters.validate(args)?;
     refuse_mistakes(&shared.parameters, args, &changes)?;

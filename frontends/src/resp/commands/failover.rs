@@ -9,7 +9,7 @@ use raftkv_storage::types::NodeId;
 
 use crate::cluster::{Cluster, Role};
 use crate::resp::codec::scanner;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::shared::ServerState;
 
 #[derive(Default)]
@@ -74,33 +74,35 @@ fn target(
 }
 
 /// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`, sent to a primary.
-pub(super) async fn to_replica(shared: &ServerState, cluster: &Cluster, args: &[&[u8]]) -> Reply {
-    match target(shared, cluster, args) {
-        Ok(to) => transfer(shared, to).await,
-        Err(error) => error,
-    }
+pub(super) async fn to_replica(
+    shared: &ServerState,
+    cluster: &Cluster,
+    args: &[&[u8]],
+) -> Result<Reply, Failure> {
+    transfer(shared, target(shared, cluster, args)?).await
 }
 
 /// `CLUSTER FAILOVER [FORCE | TAKEOVER]`, sent to the follower that is to lead.
-pub(super) async fn to_this_node(shared: &ServerState, cluster: &Cluster, args: &[&[u8]]) -> Reply {
+pub(super) async fn to_this_node(
+    shared: &ServerState,
+    cluster: &Cluster,
+    args: &[&[u8]],
+) -> Result<Reply, Failure> {
     match args {
         [] => {}
         [mode] if mode.eq_ignore_ascii_case(b"force") || mode.eq_ignore_ascii_case(b"takeover") => {
         }
-        _ => return errors::syntax(),
+        _ => return Err(errors::syntax().into()),
     }
     if cluster.role == Role::Leader {
-        return Reply::error("ERR You should send CLUSTER FAILOVER to a replica");
+        return Err(Reply::error("ERR You should send CLUSTER FAILOVER to a replica").into());
     }
     transfer(shared, Some(cluster.node)).await
 }
 
-async fn transfer(shared: &ServerState, to: Option<NodeId>) -> Reply {
-    match shared.backend.admin.change_members(MemberRequest::TransferLeader(to)).await {
-        Ok(refusal @ Reply::Error(_)) => refusal,
-        Ok(_) => Reply::Ok,
-        Err(error) => {
-            errors::reply(&error, &shared.backend.cluster(), shared.own_slot(errors::NO_KEY_SLOT))
-        }
+async fn transfer(shared: &ServerState, to: Option<NodeId>) -> Result<Reply, Failure> {
+    match shared.backend.admin.change_members(MemberRequest::TransferLeader(to)).await? {
+        refusal @ Reply::Error(_) => Ok(refusal),
+        _ => Ok(Reply::Ok),
     }
 }

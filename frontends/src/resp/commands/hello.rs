@@ -6,10 +6,10 @@ use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
 use super::{client, info};
 use crate::backend::Backend;
 use crate::login::freshness::Freshness;
-use crate::login::{self, Credentials, Login, LoginError};
+use crate::login::{self, Credentials, Login};
 use crate::resp::codec::encode::Protocol;
 use crate::resp::codec::scanner;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::Session;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
@@ -28,7 +28,7 @@ pub(super) async fn run(
     client: &Client,
     command: &str,
     args: &[&[u8]],
-) -> Reply {
+) -> Result<Reply, Failure> {
     let describe = || client::describe(shared, client);
     let (access, backend, login) = (&*shared.access, &shared.backend, &mut session.login);
     let handshake = Handshake { access, backend, client, login, describe: &describe };
@@ -43,7 +43,7 @@ pub(super) async fn run(
         },
     };
     session.publish_login(shared, client);
-    result.unwrap_or_else(|error| error)
+    result
 }
 
 /// The handshake of one connection, on the RESP or the Sentinel port.
@@ -58,7 +58,7 @@ pub(crate) struct Handshake<'a> {
 
 impl Handshake<'_> {
     /// `AUTH [user] password`.
-    pub(crate) async fn auth(mut self, args: &[&[u8]]) -> Result<(), Reply> {
+    pub(crate) async fn auth(mut self, args: &[&[u8]]) -> Result<(), Failure> {
         match args {
             [user, password] => self.log_in(user, password).await,
             [password] => {
@@ -71,22 +71,26 @@ impl Handshake<'_> {
                 if is_open || result.is_err() {
                     *self.login = before;
                 }
-                if is_open { Err(Reply::error(NO_PASSWORD)) } else { result }
+                if is_open { Err(Reply::error(NO_PASSWORD).into()) } else { result }
             }
-            _ => Err(errors::syntax()),
+            _ => Err(errors::syntax().into()),
         }
     }
 
     /// `HELLO [version [AUTH user password] [SETNAME name]]`: all or nothing. Records the client's
     /// name, and returns its protocol.
-    pub(crate) async fn hello(mut self, args: &[&[u8]]) -> Result<Protocol, Reply> {
+    pub(crate) async fn hello(mut self, args: &[&[u8]]) -> Result<Protocol, Failure> {
         let protocol = match args.first().map(|version| scanner::integer(version)) {
             None => self.client.info().protocol,
             Some(Some(2)) => Protocol::Resp2,
             Some(Some(3)) => Protocol::Resp3,
-            Some(Some(_)) => return Err(Reply::error("NOPROTO unsupported protocol version")),
+            Some(Some(_)) => {
+                return Err(Reply::error("NOPROTO unsupported protocol version").into());
+            }
             Some(None) => {
-                return Err(Reply::error("ERR Protocol version is not an integer or out of range"));
+                return Err(
+                    Reply::error("ERR Protocol version is not an integer or out of range").into()
+                );
             }
         };
         let (mut options, mut credentials, mut name) =
@@ -108,7 +112,8 @@ impl Handshake<'_> {
                         "ERR Syntax error in HELLO option '",
                         shown,
                         "'",
-                    ));
+                    )
+                    .into());
                 }
             };
         }
@@ -124,24 +129,24 @@ impl Handshake<'_> {
         Ok(protocol)
     }
 
-    async fn require_login(&mut self) -> Result<(), Reply> {
+    async fn require_login(&mut self) -> Result<(), Failure> {
         login::wait_until_unlocked(self.access).await;
         self.login.refresh(self.access);
         match self.login.caller() {
             Some(_) => Ok(()),
-            None if self.access.is_locked() => Err(errors::login(LoginError::Loading)),
-            None => Err(Reply::error(NO_AUTH)),
+            None if self.access.is_locked() => Err(Failure::Locked),
+            None => Err(Reply::error(NO_AUTH).into()),
         }
     }
 
-    async fn log_in(&mut self, user: &[u8], password: &[u8]) -> Result<(), Reply> {
+    async fn log_in(&mut self, user: &[u8], password: &[u8]) -> Result<(), Failure> {
         let (access, backend, describe) = (self.access, self.backend, self.describe);
         let credentials = Credentials::Password { user, password };
         let result = self
             .login
             .authenticate_connection(access, backend, credentials, Freshness::IfPossible, describe)
             .await;
-        result.map_err(errors::login)
+        Ok(result?)
     }
 }
 

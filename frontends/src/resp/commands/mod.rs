@@ -63,12 +63,12 @@ pub(super) async fn run(
         "echo" => Reply::bulk(args[0]),
         "select" => basic::select(session, args[0]),
         "auth" | "hello" => {
-            let reply = Box::pin(hello::run(session, shared, client, spec.name, args)).await;
-            return monitor::after_login(session, shared, client, reply);
+            let result = Box::pin(hello::run(session, shared, client, spec.name, args)).await;
+            return monitor::after_login(session, shared, client, result.into());
         }
         "acl" => {
             let acl = Acl { shared, client, login: &session.login };
-            Box::pin(acl.run(session.db, subcommand, args)).await.unwrap_or_else(|error| error)
+            return Box::pin(acl.run(session.db, subcommand, args)).await.into();
         }
         "cluster" | "readonly" | "readwrite" | "asking" if shared.looks_standalone(client) => {
             Reply::error("ERR This instance has cluster support disabled")
@@ -93,7 +93,7 @@ pub(super) async fn run(
         }
         "config" => {
             let acl = Acl { shared, client, login: &session.login };
-            Box::pin(config::run(acl, subcommand, &args[1..])).await
+            return Box::pin(config::run(acl, subcommand, &args[1..])).await.into();
         }
         "ft.cursor" => return Box::pin(cursor::run(shared, session, subcommand, &args[1..])).await,
         "info" => info::run(shared, client, args).await,
@@ -101,14 +101,22 @@ pub(super) async fn run(
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
         "module" if subcommand == "list" => version::module_list(backend),
         "role" => info::role(shared, client).await,
-        "cluster" => cluster::run(shared, client, &session.login, subcommand, &args[1..]).await,
-        "failover" => failover::to_replica(shared, &cluster::seen_by(shared, client), args).await,
-        "save" => persistence::save(shared).await,
-        "bgsave" => persistence::save_in_background(shared, args).await,
+        "cluster" => {
+            return cluster::run(shared, client, &session.login, subcommand, &args[1..])
+                .await
+                .into();
+        }
+        "failover" => {
+            return failover::to_replica(shared, &cluster::seen_by(shared, client), args)
+                .await
+                .into();
+        }
+        "save" => return persistence::save(shared).await.into(),
+        "bgsave" => return persistence::save_in_background(shared, args).await.into(),
         "replconf" => return sync::replconf(session, args),
         "sync" => {
             let started = Box::pin(sync::sync(session, shared, client, spec)).await;
-            return started.unwrap_or_else(Outcome::Reply);
+            return started.unwrap_or_else(Outcome::Failed);
         }
         "shutdown" => return persistence::shut_down(shared, client, args).await,
         "wait" => wait::run(shared, client, args, session.in_exec.is_none()).await,

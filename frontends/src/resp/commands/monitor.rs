@@ -35,9 +35,12 @@ pub(super) fn after_login(
     session: &mut Session,
     shared: &ServerState,
     client: &Client,
-    reply: Reply,
+    outcome: Outcome,
 ) -> Outcome {
-    if keeps_permission(session, shared, client) { reply.into() } else { Outcome::Close(reply) }
+    match keeps_permission(session, shared, client) {
+        true => outcome,
+        false => Outcome::Close(outcome.into_element(shared)),
+    }
 }
 
 /// Ends MONITOR mode and returns false, if the session's user may not be in it.

@@ -11,22 +11,19 @@ use crate::resp::errors;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 
-fn reply(shared: &ServerState, result: Result<Reply, Error>) -> Reply {
-    result.unwrap_or_else(|error| {
-        errors::reply(&error, &shared.backend.cluster(), shared.own_slot(errors::NO_KEY_SLOT))
-    })
-}
-
-pub(super) async fn save(shared: &ServerState) -> Reply {
-    reply(shared, shared.backend.admin.save().await)
+pub(super) async fn save(shared: &ServerState) -> Result<Reply, Error> {
+    shared.backend.admin.save().await
 }
 
 /// `BGSAVE [SCHEDULE]`. A snapshot is always queued behind the one in progress.
-pub(super) async fn save_in_background(shared: &ServerState, args: &[&[u8]]) -> Reply {
+pub(super) async fn save_in_background(
+    shared: &ServerState,
+    args: &[&[u8]],
+) -> Result<Reply, Error> {
     if args.len() > 1 || !args.iter().all(|option| option.eq_ignore_ascii_case(b"schedule")) {
-        return errors::syntax();
+        return Ok(errors::syntax());
     }
-    reply(shared, shared.backend.admin.save_in_background().await)
+    shared.backend.admin.save_in_background().await
 }
 
 pub(super) fn last_save(shared: &ServerState) -> Reply {
@@ -49,7 +46,7 @@ pub(super) async fn shut_down(shared: &ServerState, client: &Client, args: &[&[u
         return Reply::error("ERR No shutdown in progress.").into();
     }
     if saves
-        && let failure @ Reply::Error(_) = save(shared).await
+        && let failure @ (Ok(Reply::Error(_)) | Err(_)) = save(shared).await
         && !is_forced
     {
         return failure.into();

@@ -19,7 +19,7 @@ use raftkv_storage::keyspace::command::Spec;
 use super::acl::random_hex;
 use super::client::describe;
 use super::outcome::Outcome;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::{Session, SyncRequest};
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
@@ -73,23 +73,20 @@ pub(super) async fn sync(
     shared: &ServerState,
     client: &Client,
     spec: &Spec,
-) -> Result<Outcome, Reply> {
+) -> Result<Outcome, Failure> {
     let SyncRequest { reads_to_mark, is_rdb_only, is_replica, options, .. } = session.sync;
     // `redis-cli --replica` asks for an empty file, because it wants only the stream.
     if !is_rdb_only && (is_replica || options.omits_keys) {
-        return Err(NO_REPLICAS);
+        return Err(NO_REPLICAS.into());
     }
     authorize(session, shared, client, spec)?;
     if let Some(refusal) = shared.backend.services.shards.as_ref().and_then(|it| it.refusal()) {
-        return Err(errors::not_serving(&refusal));
+        return Err(Failure::Shard(refusal));
     }
     session.login.audit("export");
     // The mark ends the transfer. It is random, so that no value can contain it.
     let mark = reads_to_mark.then(|| random_hex(MARK_BYTES).map(Bytes::from)).transpose()?;
-    let started = shared.backend.admin.export(options, !reads_to_mark).await;
-    let started = started.map_err(|error| {
-        errors::reply(&error, &shared.backend.cluster(), shared.own_slot(errors::NO_KEY_SLOT))
-    })?;
+    let started = shared.backend.admin.export(options, !reads_to_mark).await?;
     // The export has everything that the node has applied, so check against those users too.
     session.refresh_login(shared, client);
     authorize(session, shared, client, spec)?;

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::task::{self, Poll, ready};
 use std::time::Instant;
 
+use raftkv_proxy::protocol::Header;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Position;
 use raftkv_storage::keyspace::memory::Reservation;
@@ -151,7 +152,7 @@ impl Connection<'_> {
             self.timer = None;
             if self.context.client.is_proxied() {
                 // The replies share a write with the end of the request.
-                return Ok(());
+                self.end_proxied(self.header.map_or(0, Header::commands));
             } else if self.dispatcher.is_refusing() {
                 // The end of the refused pipeline must be found before its replies are flushed.
                 self.refused.get_or_insert((tokio::time::Instant::now(), input_bytes));

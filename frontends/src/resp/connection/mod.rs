@@ -21,7 +21,9 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 
+use raftkv_proxy::protocol::Header;
 use raftkv_storage::keyspace::panics::Panic;
 use raftkv_support::contain::{catching, contained};
 use raftkv_support::task::out_of_line;
@@ -88,6 +90,8 @@ pub(super) struct Connection<'a> {
     /// The batch being filled; reused when empty.
     open: Option<Box<InputBatch>>,
     stop: Stop,
+    /// The header of a proxy's current request.
+    header: Option<Header>,
     /// The most requests that `open` takes. Only a proxy's request has a limit.
     batched_max: u64,
     /// Whether the last batch has filled the output buffer. The next then runs alone, to bound the
@@ -119,6 +123,7 @@ impl<'a> Connection<'a> {
             in_flight: VecDeque::with_capacity(1),
             open: None,
             stop: Stop::End,
+            header: None,
             batched_max: u64::MAX,
             has_large_replies: false,
             timer: None,
@@ -130,7 +135,20 @@ impl<'a> Connection<'a> {
     /// Serves requests until the client disconnects, breaks the protocol or exceeds a limit, or the
     /// server stops. If the client begins a link, passes its stream to `link` instead.
     pub(super) async fn run(mut self, link: &mut Option<(Reader, Writer)>) -> io::Result<()> {
-        let served = catching(pin!(self.serve())).await;
+        let client = self.context.client;
+        let served = {
+            let mut serving = pin!(self.serve());
+            let unless_dismissed = poll_fn(|context| match client.is_dismissed() {
+                true => Poll::Ready(Ok(Flow::Dismissed)),
+                false => serving.as_mut().poll(context),
+            });
+            catching(pin!(unless_dismissed)).await
+        };
+        if let Ok(Ok(Flow::Dismissed)) = served {
+            // This is the task's last poll.
+            poll_fn(|context| Poll::Ready(self.socket.try_say_close(context))).await;
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
         if let Ok(Ok(Flow::Link)) = served {
             *link = Some(self.socket.into_halves());
             return Ok(());
@@ -161,35 +179,37 @@ impl<'a> Connection<'a> {
         Ok(Flow::Malformed)
     }
 
-    /// Serves requests, and returns how the connection is to be closed.
+    /// Serves requests, and returns how the connection is to be closed. This is the path of a SET,
+    /// on a client's own connection and on the stream of a proxy.
     async fn serve(&mut self) -> io::Result<Flow> {
         let mut flow = Flow::Continue;
         while flow == Flow::Continue {
+            // Read, unless requests are left over.
             if !(self.has_requests() || self.fill().await? && self.accept_input()) {
-                break;
+                return Ok(self.flow_at_end());
             }
+            // Parse and check the commands, and hand their batch to the store. There it continues
+            // in `Requests::start` of the replica's crate. Other commands may have to wait.
             if !self.try_start() {
                 flow = out_of_line(|| self.drain()).await?;
             }
-            self.finish_batches().await?;
-        }
-        if flow == Flow::Attached {
-            return out_of_line(|| self.serve_proxy()).await;
+            // Wait for the outcome, and send the replies. Later batches may start meanwhile.
+            while !self.in_flight.is_empty() {
+                let outcome = match poll_fn(|context| self.poll_in_flight(context)).await {
+                    Some(outcome) => outcome,
+                    None => out_of_line(|| self.watch_departure()).await,
+                };
+                self.reply(outcome).await?;
+            }
         }
         Ok(flow)
     }
 
-    /// Answers the batches in flight, and those that start meanwhile.
-    #[inline(always)]
-    async fn finish_batches(&mut self) -> io::Result<()> {
-        while !self.in_flight.is_empty() {
-            let outcome = match poll_fn(|context| self.poll_in_flight(context)).await {
-                Some(outcome) => outcome,
-                None => out_of_line(|| self.watch_departure()).await,
-            };
-            self.reply(outcome).await?;
-        }
-        Ok(())
+    /// Returns how to close after the end of the input. A proxy's client whose login has timed out
+    /// must not continue on another node.
+    fn flow_at_end(&mut self) -> Flow {
+        let is_late = self.dispatcher.login_deadline().is_some_and(|at| at <= Instant::now());
+        if is_late { Flow::Close } else { Flow::Continue }
     }
 
     /// Takes note of new input. Returns false if it exceeds the client buffer limit.
@@ -219,7 +239,7 @@ impl<'a> Connection<'a> {
         let linger = match flow {
             Flow::Malformed => Some(&limits.malformed),
             Flow::Oversized => Some(&limits.oversized),
-            Flow::Continue | Flow::Close | Flow::Attached | Flow::Link => None,
+            Flow::Continue | Flow::Close | Flow::Dismissed | Flow::Link => None,
         };
         // Closing can take long, so free an open transaction first.
         drop(self.dispatcher);
@@ -268,7 +288,9 @@ impl<'a> Connection<'a> {
 
     /// Dispatches all complete requests and starts their batch, as far as that needs no wait.
     fn try_start(&mut self) -> bool {
-        if self.dispatcher.login_deadline().is_some() {
+        if self.context.client.is_proxied() {
+            return self.try_start_proxied();
+        } else if self.dispatcher.login_deadline().is_some() {
             return false;
         }
         self.dispatch_ready();
@@ -278,7 +300,9 @@ impl<'a> Connection<'a> {
     /// Runs all complete requests and flushes the replies, or returns early once the last batch has
     /// started in the background. No batch may be in flight.
     async fn drain(&mut self) -> io::Result<Flow> {
-        if self.dispatcher.login_deadline().is_some() {
+        if self.context.client.is_proxied() {
+            return self.drain_proxied().await;
+        } else if self.dispatcher.login_deadline().is_some() {
             // The limits for parsing depend on the users.
             Box::pin(login::wait_until_unlocked(&self.context.shared.access)).await;
         }

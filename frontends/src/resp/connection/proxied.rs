@@ -1,14 +1,11 @@
-//! Serves the connection of a proxy, after its greeting; see docs/internals/proxy.md.
+//! The requests on the stream of a proxy, after its greeting; see docs/internals/proxy.md.
 //!
 //! A request is a header and some commands. They pass the same dispatch as those of any other
 //! connection, but only up to their first use of the store.
 
-use std::future::poll_fn;
 use std::io;
-use std::task::Poll;
 
 use raftkv_proxy::protocol::{Header, MessagePosition, Notice};
-use tokio::time::Instant;
 
 use super::requests::word;
 use super::{Connection, InputBatch, Stop};
@@ -20,48 +17,43 @@ use crate::resp::dispatch::sink::Sink;
 use crate::resp::session::call_kind::CONTROL_ARGS_MAX;
 
 impl Connection<'_> {
-    pub(super) async fn serve_proxy(&mut self) -> io::Result<Flow> {
-        let client = self.context.client;
-        tokio::select! {
-            biased;
-            () = client.dismissed() => {}
-            flow = self.serve_headers() => return flow,
+    /// Takes the next header, and starts its commands if they form one batch and need no wait.
+    /// Returns false if [`Connection::drain_proxied`] must follow.
+    #[inline(never)]
+    pub(super) fn try_start_proxied(&mut self) -> bool {
+        let (input, scanner) = self.socket.input();
+        let length = match scanner.scan(input) {
+            Ok(Some(Request::Inline(length))) => length,
+            Ok(None) => {
+                self.stop = Stop::End;
+                return true;
+            }
+            Ok(Some(Request::Array(_))) | Err(_) => 0,
+        };
+        self.header = Header::parse(&input[..length]);
+        (self.part().bytes, self.stop) = (length, Stop::More);
+        let Some(header @ Header::Run { commands, .. }) = self.header else { return false };
+        self.batched_max = self.dispatcher.begin_proxied(header) as u64;
+        self.dispatch_ready();
+        let has_started = self.part().uncounted as usize == commands && self.start(None);
+        if has_started {
+            self.batched_max = 0;
         }
-        // This is the task's last poll.
-        poll_fn(|context| {
-            self.socket.try_say_close(context);
-            Poll::Ready(())
-        })
-        .await;
-        Err(io::ErrorKind::ConnectionAborted.into())
+        has_started
     }
 
-    async fn serve_headers(&mut self) -> io::Result<Flow> {
-        loop {
-            let (input, scanner) = self.socket.input();
-            let header = match scanner.scan(input) {
-                Ok(None) => match self.read_more().await? {
-                    true => continue,
-                    false => return Ok(self.flow_at_end()),
-                },
-                Ok(Some(Request::Inline(length))) => {
-                    Header::parse(&input[..length]).zip(Some(length))
-                }
-                Ok(Some(Request::Array(_))) | Err(_) => None,
-            };
-            let Some((header, length)) = header else { return Ok(Flow::Malformed) };
-            self.part().bytes = length;
-            let flow = self.serve_request(header).await?;
-            if flow != Flow::Continue {
-                return Ok(flow);
-            }
+    /// Runs a request that has not started at once, and flushes its replies.
+    pub(super) async fn drain_proxied(&mut self) -> io::Result<Flow> {
+        let Some(header) = self.header else { return Ok(Flow::Malformed) };
+        let flow = self.run_request(header).await?;
+        if flow == Flow::Continue {
             let consumed = std::mem::take(&mut self.part().bytes);
             self.socket.consume(consumed);
-            if !poll_fn(|context| Poll::Ready(self.socket.try_flush(context))).await {
-                self.socket.flush_all().await?;
-            }
+            self.stop = Stop::More;
+            self.socket.flush_all().await?;
             self.socket.shrink();
         }
+        Ok(flow)
     }
 
     /// Waits for input. Returns false if the connection must close.
@@ -73,21 +65,17 @@ impl Connection<'_> {
         self.open.get_or_insert_default()
     }
 
-    /// Returns how to close after the end of the input. A client whose login has timed out must not
-    /// continue on another node.
-    fn flow_at_end(&mut self) -> Flow {
-        let is_late = self.dispatcher.login_deadline().is_some_and(|at| at <= Instant::now());
-        if is_late { Flow::Close } else { Flow::Continue }
-    }
-
-    async fn serve_request(&mut self, header: Header) -> io::Result<Flow> {
-        if header == Header::Probe {
-            let (shared, client) = (self.context.shared, self.context.client);
-            let report = Box::pin(shared.proxy_reports.make(&shared.backend, client)).await;
-            self.socket.put_notice(&Notice::Report(Box::new(report)));
-            return Ok(Flow::Continue);
-        }
-        let mut wanted = self.dispatcher.begin_proxied(header);
+    async fn run_request(&mut self, header: Header) -> io::Result<Flow> {
+        let mut wanted = match header {
+            Header::Probe => {
+                let (shared, client) = (self.context.shared, self.context.client);
+                let report = Box::pin(shared.proxy_reports.make(&shared.backend, client)).await;
+                self.socket.put_notice(&Notice::Report(Box::new(report)));
+                return Ok(Flow::Continue);
+            }
+            Header::Run { .. } => self.batched_max as usize,
+            Header::Settle { .. } | Header::Restore { .. } => self.dispatcher.begin_proxied(header),
+        };
         if let Header::Settle { .. } = header {
             match Box::pin(self.dispatcher.settle()).await {
                 Settled::NotRun => wanted = 0,
@@ -96,25 +84,16 @@ impl Connection<'_> {
                 Settled::Lost => return Ok(Flow::Close),
             }
         }
-        (self.batched_max, self.stop) = (wanted as u64, Stop::More);
-        self.dispatch_ready();
-        let mut dispatched = self.part().uncounted as usize;
-        if dispatched == header.commands() && self.start(None) {
-            self.batched_max = 0;
-            self.finish_batches().await?;
-        } else {
-            let flow;
-            (flow, dispatched) = Box::pin(self.run_prefix(header.commands(), wanted)).await?;
-            if flow != Flow::Continue {
-                return Ok(flow);
-            }
+        let (flow, dispatched) = self.run_prefix(header.commands(), wanted).await?;
+        if flow == Flow::Continue {
+            let from = if let Header::Restore { from, .. } = header { from } else { None };
+            self.place_messages(from).await?;
+            self.end_proxied(dispatched);
         }
-        let answered = self.dispatcher.proxied().answered.unwrap_or(dispatched);
-        let from = if let Header::Restore { from, .. } = header { from } else { None };
-        self.end_request(answered, from).await.map(|()| Flow::Continue)
+        Ok(flow)
     }
 
-    /// Runs a request that does not start at once. Returns how many commands it has dispatched.
+    /// Runs the commands that a request takes, and returns their number.
     async fn run_prefix(&mut self, commands: usize, wanted: usize) -> io::Result<(Flow, usize)> {
         let flow = self.dispatch_prefix(commands, wanted).await?;
         let mut part = self.open.take().unwrap_or_default();
@@ -135,11 +114,9 @@ impl Connection<'_> {
         MUST_CLOSE.into()
     }
 
-    async fn end_request(
-        &mut self,
-        answered: usize,
-        from: Option<MessagePosition>,
-    ) -> io::Result<()> {
+    /// Continues the subscriptions of a restored session at `from`, or tells the proxy where new
+    /// ones begin.
+    async fn place_messages(&mut self, from: Option<MessagePosition>) -> io::Result<()> {
         let (broker, client) = (&self.context.shared.broker, self.context.client);
         if let Some(from) = from {
             if !Box::pin(broker.resume(client, from)).await {
@@ -151,8 +128,13 @@ impl Connection<'_> {
             broker.send_position(client);
             Box::pin(self.socket.send_pushes(self.dispatcher.protocol())).await?;
         }
-        self.dispatcher.end_proxied(&mut self.socket, answered);
         Ok(())
+    }
+
+    /// Ends a request whose replies are in the output, after so many dispatched commands.
+    pub(super) fn end_proxied(&mut self, dispatched: usize) {
+        self.dispatcher.end_proxied(&mut self.socket, dispatched);
+        self.stop = if self.socket.input().0.is_empty() { Stop::End } else { Stop::More };
     }
 
     /// Reads all commands of a request, and dispatches those that it takes of the first `wanted`.

@@ -86,7 +86,8 @@ impl Connection<'_> {
                 Stop::More => continue,
                 Stop::Request(..) | Stop::Error(_) => self.dispatch_found().await?,
             };
-            if flow != Flow::Continue {
+            // After a proxy's greeting, the input continues with a header.
+            if flow != Flow::Continue || self.context.client.is_proxied() {
                 return Ok(flow);
             }
         }

@@ -107,9 +107,7 @@ pub(super) async fn run(
     sink.flush_all().await?;
     let is_write = call.spec.is_write();
     executor.refresh_cluster();
-    if executor.must_wait(is_write, true)
-        && let Err(error) = Box::pin(executor.wait_to_start(sink, is_write, true)).await
-    {
+    if let Err(error) = executor.admit(sink, (is_write, || is_write), true).await {
         Recorder(context).record(words, CallStatus::of_error(&error), Duration::ZERO);
         return Ok((!sink.is_at_eof()).then(|| executor.error_reply(&error, slot)));
     }
@@ -122,9 +120,6 @@ pub(super) async fn run(
     let begin = || Box::pin(begin_tracking(context, &call, is_tracked));
     let tracked = if session.caching.is_on() { Some(begin().await) } else { None };
     let shared = context.shared;
-    if is_write && !shared.subscription_changes.is_empty() {
-        Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
-    }
     let is_routed = session.is_standalone
         || !is_write && executor.is_serving_follower() && follower::reads_keys(context, session);
     let wakeup = wait(context, session, sink, (call, dedup_id), timeout_ms, is_routed).await?;

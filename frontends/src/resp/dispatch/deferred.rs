@@ -21,7 +21,7 @@ use super::sink::Sink;
 use super::submitter::Submitter;
 use super::transaction;
 use crate::resp::commands::{self, classify, info};
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::Session;
 use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::CommandQueue;
@@ -249,16 +249,16 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
         let counts = counts.flatten().as_ref().and_then(sizes::counted);
         // An open transaction belongs to later commands.
         let transaction = std::mem::take(&mut self.session.transaction);
-        let reply = if let Err(error) = self.authorize(spec, words.args).await {
+        let reply = if let Err(failure) = self.authorize(spec, words.args).await {
             Recorder(context).reject(words.spec);
-            error
+            shared.encode(failure)
         } else {
             let started = Instant::now();
             let reply = match counts {
                 Some(counts) => info::with_counts(shared, counts, words.args).await,
                 None => commands::run(self.session, shared, client, spec, words.args)
                     .await
-                    .into_element(),
+                    .into_element(shared),
             };
             let duration = started.elapsed();
             self.executor.note_wait(duration);
@@ -271,7 +271,7 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
     }
 
     /// Checks a session command again, since its permission may have been revoked during a wait.
-    async fn authorize(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply> {
+    async fn authorize(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Failure> {
         let Some(gate) = &mut self.gate else { return Ok(()) };
         self.session.refresh_login(self.context.shared, self.context.client);
         let command = classify::Command::new(spec, args);

@@ -11,12 +11,13 @@ use std::time::Instant;
 use raftkv_storage::keyspace::acl::NO_AUTH;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 use raftkv_storage::keyspace::{DbIndex, Reply};
+use raftkv_storage::outcome::Error;
 
 use super::collector::Collector;
 use super::context::ClientContext;
 use super::deferred::MUST_CLOSE;
+use super::direct_request::{DirectRequest, HALTED};
 use super::dispatcher::{Dispatcher, Flow};
-use super::executor::{DirectRequest, HALTED};
 use super::pipeline::PipelineBatch;
 use super::relay;
 use super::request::Call;
@@ -25,7 +26,7 @@ use crate::backend::command_request::{CommandOutcome, CommandRequest, Commands, 
 use crate::login::Login;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::commands::{self, classify};
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::Session;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
@@ -80,7 +81,7 @@ pub(crate) async fn run_for_script(
     let client = Client::new(0, String::new(), String::new());
     // Like a transaction, a script never waits.
     let mut session = Session { in_exec: Some(1), ..Session::default() };
-    commands::run(&mut session, shared, &client, spec, args).await.into_element()
+    commands::run(&mut session, shared, &client, spec, args).await.into_element(shared)
 }
 
 struct Runner<'a> {
@@ -116,7 +117,9 @@ impl Runner<'_> {
                 // A RESP client sees the success of SHUTDOWN as a closed connection.
                 Ok(_) => return (position + 1, Some(CommandOutcome::Reply(Reply::Ok))),
             }
-            if let Some(halt) = self.pipeline.last_reply().and_then(|it| self.halt_for(it)) {
+            let failure = self.dispatcher.take_failure();
+            if let Some(halt) = self.pipeline.last_reply().and_then(|it| self.halt_for(it, failure))
+            {
                 self.pipeline.remove_last();
                 return (position + 1, Some(CommandOutcome::Halted(halt)));
             }
@@ -143,19 +146,21 @@ impl Runner<'_> {
     }
 
     /// Returns the reason if a reply of this node, as opposed to the store's, ends the request.
-    fn halt_for(&self, reply: &Reply) -> Option<Halt> {
+    fn halt_for(&self, reply: &Reply, failure: Option<Failure>) -> Option<Halt> {
         let Reply::Error(text) = reply else { return None };
         let backend = &self.context.shared.backend;
-        // MOVED to another shard fails only this command, not the rest of the request.
-        let is_foreign = backend.services.shards.is_some()
-            && text.starts_with(b"MOVED ")
-            && !self.dispatcher.is_refusing();
-        if !is_foreign && let Some(error) = errors::store_error(reply, &backend.cluster()) {
-            return Some(Halt::Store(error));
+        match failure {
+            Some(Failure::Store(error, _)) => return Some(Halt::Store(error)),
+            Some(Failure::Shard(_) | Failure::Locked) => return Some(Halt::Refused(reply.clone())),
+            // A redirect to another shard fails only this command, not the rest of the request.
+            Some(Failure::Moved(..)) if backend.services.shards.is_none() => {
+                let error = errors::refusal(&backend.cluster()).unwrap_or(Error::NoLeader);
+                return Some(Halt::Store(error));
+            }
+            _ => {}
         }
         let is_refusal = match text.split(|byte| *byte == b' ').next()? {
             b"BUSY" | b"LOADING" | b"NOAUTH" => true,
-            _ if errors::is_not_serving(reply) => true,
             // A repeat may have the permission, and its batches would then differ from these.
             b"NOPERM" if self.has_key => true,
             b"EXECABORT" => self.is_transaction,

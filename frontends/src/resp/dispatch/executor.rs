@@ -9,9 +9,7 @@
 //! Every refusal passes [`Executor::note_refusal`]. The rest of the pipeline then gets the same
 //! error, so that nothing overtakes the refused command before the client resends it.
 
-use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use raftkv_proxy::protocol::Greeting;
@@ -25,54 +23,29 @@ use tokio::time::timeout;
 
 use super::context::ClientContext;
 use super::departure::{self, Doubts};
+use super::direct_request::{DirectRequest, HALTED};
 use super::proxied::ProxiedRequest;
 use super::recorder::Submitted;
 use super::sink::Sink;
 use crate::backend::Slot;
-use crate::backend::command_request::{Halt, RetryKey};
+use crate::backend::command_request::Halt;
 use crate::cluster::{Cluster, Role};
 use crate::resp::commands::classify;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::shared::tracking::TrackedRequest;
 use crate::resp::shared::{barrier, rediscovery};
 
-/// The reply to each command of the batch that ends a direct request; see [`Executor::halt`].
-pub(super) const HALTED: Reply = Reply::Error(Cow::Borrowed(b"ERR the request has ended"));
-
-/// The progress of a request that has no connection; see [`direct`](super::direct).
-pub(super) struct DirectRequest {
-    key: Option<Arc<dyn RetryKey>>,
-    capacity: Option<Arc<AtomicUsize>>,
-    /// The number of commands that the store has answered.
-    answered: usize,
-    halt: Option<Halt>,
-}
-
-impl DirectRequest {
-    pub(super) fn new(key: Option<Arc<dyn RetryKey>>, capacity: Option<Arc<AtomicUsize>>) -> Self {
-        Self { key, capacity, answered: 0, halt: None }
-    }
-
-    /// Gives a batch the request's limit on replies and its idempotency key.
-    fn prepare(&self, batch: &mut Batch) {
-        if let Some(capacity) = &self.capacity {
-            batch.limit_reply_text(capacity.load(Ordering::Relaxed));
-        }
-        if let Some(key) = &self.key {
-            key.attach(batch, self.answered);
-        }
-    }
-
-    /// Counts a batch's replies. Fails it if they are about the idempotency key.
-    fn accept(&mut self, replies: Vec<Reply>) -> Result<Vec<Reply>, Error> {
-        if self.key.as_ref().is_some_and(|key| key.is_refusal(&replies)) {
-            self.halt = Some(Halt::Key(replies.into()));
-            // Any error that counts the commands as rejected will do: `halt` has the reason.
-            return Err(Error::Unavailable(Unavailable::Busy));
-        }
-        self.answered += replies.len();
-        Ok(replies)
-    }
+/// The reasons for which a request to the store cannot start at once, in the order of its waits.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Obstacle {
+    /// An earlier command of the pipeline was refused.
+    Refusal,
+    /// A write must not overtake a subscription.
+    Subscriptions,
+    /// Subscribers are behind with their messages.
+    Congestion,
+    /// An outage, CLIENT PAUSE, or a client that may have left.
+    Pause,
 }
 
 /// One connection's access to the store.
@@ -202,12 +175,59 @@ impl<'a> Executor<'a> {
         &mut self.doubts
     }
 
-    /// Returns whether a request needs [`Executor::wait_to_start`].
-    #[inline]
-    pub(super) fn must_wait(&self, is_write: bool, is_blocking: bool) -> bool {
-        self.context.shared.pause.is_active()
-            || is_write && self.doubts.has_any(self.context, is_blocking)
-            || self.is_down()
+    /// Returns the first obstacle to a request, behind those that it has `passed`. Every request to
+    /// the store is checked by this list.
+    #[inline(always)]
+    fn obstacle(
+        &self,
+        passed: Option<Obstacle>,
+        is_write: bool,
+        is_blocking: bool,
+    ) -> Option<Obstacle> {
+        let (shared, is_due) = (self.context.shared, |obstacle| passed < Some(obstacle));
+        if is_due(Obstacle::Refusal) && self.is_refused(is_write) {
+            Some(Obstacle::Refusal)
+        } else if is_due(Obstacle::Subscriptions)
+            && is_write
+            && !shared.subscription_changes.is_empty()
+        {
+            Some(Obstacle::Subscriptions)
+        } else if is_due(Obstacle::Congestion)
+            && is_write
+            && !is_blocking
+            && shared.broker.is_congested()
+        {
+            Some(Obstacle::Congestion)
+        } else {
+            let has_doubts = is_write && self.doubts.has_any(self.context, is_blocking);
+            let must_wait = shared.pause.is_active() || has_doubts || self.is_down();
+            (is_due(Obstacle::Pause) && must_wait).then_some(Obstacle::Pause)
+        }
+    }
+
+    /// Waits once for each obstacle to a request. `may_write` also covers a script that is not yet
+    /// known to write.
+    pub(super) async fn admit(
+        &mut self,
+        sink: &mut impl Sink,
+        (is_write, may_write): (bool, impl Fn() -> bool),
+        is_blocking: bool,
+    ) -> Result<(), Error> {
+        let (shared, mut passed) = (self.context.shared, None);
+        while let Some(obstacle) = self.obstacle(passed, is_write, is_blocking) {
+            match obstacle {
+                Obstacle::Refusal => return self.failure_for(is_write).map_or(Ok(()), Err),
+                Obstacle::Subscriptions => {
+                    Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
+                }
+                Obstacle::Congestion => Box::pin(shared.broker.throttle()).await,
+                Obstacle::Pause => {
+                    Box::pin(self.wait_to_start(sink, may_write(), is_blocking)).await?
+                }
+            }
+            passed = Some(obstacle);
+        }
+        Ok(())
     }
 
     /// Returns whether a client in forward mode is about to be disconnected for an outage.
@@ -219,7 +239,7 @@ impl<'a> Executor<'a> {
 
     /// Waits briefly for the end of an outage, and then for the end of CLIENT PAUSE. Fails if the
     /// client has left by then.
-    pub(super) async fn wait_to_start(
+    async fn wait_to_start(
         &mut self,
         sink: &mut impl Sink,
         is_write: bool,
@@ -244,11 +264,17 @@ impl<'a> Executor<'a> {
         self.doubts.settle(self.context, sink, is_write, is_blocking).await
     }
 
-    /// Returns the refusal that the next command gets because of an earlier one. A write must not
+    /// Returns whether the next command is refused because an earlier one was. A write must not
     /// overtake a refused read, which its client may resend.
+    #[inline]
+    fn is_refused(&self, is_write: bool) -> bool {
+        self.failure.is_some() || is_write && self.has_refused_read
+    }
+
+    /// Returns the error of a command that [is refused](Executor::is_refused).
     pub(super) fn failure_for(&self, is_write: bool) -> Option<Error> {
-        let overtakes = is_write && self.has_refused_read;
-        self.failure().or(overtakes.then_some(Error::Unavailable(Unavailable::Busy)))
+        let busy = Error::Unavailable(Unavailable::Busy);
+        self.is_refused(is_write).then(|| self.failure().unwrap_or(busy))
     }
 
     /// Stops the pipeline, if the client may resend a command that has got this error. All earlier
@@ -257,14 +283,6 @@ impl<'a> Executor<'a> {
         if !matches!(error, Error::Unknown | Error::Unavailable(Unavailable::TooLarge)) {
             self.failure.get_or_insert_with(|| error.clone());
         }
-    }
-
-    /// Recovers the store error from an error reply. The gate and session commands call the store
-    /// themselves, and return only a reply.
-    pub(super) fn error_behind(&self, reply: &Reply) -> Option<Error> {
-        let Reply::Error(text) = reply else { return None };
-        let loading = text.starts_with(b"LOADING ").then_some(Unavailable::Loading);
-        loading.map(Error::Unavailable).or_else(|| errors::store_error(reply, &self.cluster))
     }
 
     /// Returns whether there is no [`Executor::known_refusal`].
@@ -404,12 +422,7 @@ impl<'a> Executor<'a> {
     #[inline]
     pub(super) fn try_start(&mut self, batch: &mut Batch, slot: &Slot, now: Instant) -> bool {
         let shared = self.context.shared;
-        let is_held = self.must_wait(batch.has_writes(), false)
-            || batch.has_writes()
-                && (self.has_refused_read
-                    || !shared.subscription_changes.is_empty()
-                    || shared.broker.is_congested());
-        let has_started = !is_held
+        let has_started = self.obstacle(None, batch.has_writes(), false).is_none()
             && (self.is_open() || self.is_serving_follower())
             && self.proxied.as_ref().is_none_or(|request| request.try_prepare(batch))
             && shared.backend.store.try_start(batch, slot, now);
@@ -443,15 +456,7 @@ impl<'a> Executor<'a> {
         self.refresh_cluster();
         self.leadership_error(sink).await;
         self.expire_barrier();
-        if !shared.subscription_changes.is_empty() && batch.has_writes() {
-            Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
-        }
-        if shared.broker.is_congested() && batch.has_writes() {
-            Box::pin(shared.broker.throttle()).await;
-        }
-        if self.must_wait(batch.has_writes(), false) {
-            Box::pin(self.wait_to_start(sink, classify::may_write(&batch), false)).await?;
-        }
+        self.admit(sink, (batch.has_writes(), || classify::may_write(&batch)), false).await?;
         shared.stats.batches.add(1);
         let (started, has_writes) = (Instant::now(), batch.has_writes());
         if let Some(request) = &self.direct {
@@ -512,15 +517,20 @@ impl<'a> Executor<'a> {
     /// Returns the reply for a store error. `slot` is that of the command's first key. A node
     /// with a Sentinel port may disconnect the client instead. A direct request ends.
     pub(super) fn error_reply(&mut self, error: &Error, slot: u16) -> Reply {
+        self.fail(error, slot).into_reply(&self.cluster)
+    }
+
+    /// As [`Executor::error_reply`], but leaves the encoding to the caller.
+    pub(super) fn fail(&mut self, error: &Error, slot: u16) -> Failure {
         self.note_refusal(error);
         if let Some(request) = &mut self.direct {
             request.halt.get_or_insert_with(|| Halt::Store(error.clone()));
-            return HALTED;
+            return HALTED.into();
         }
         if let Some(rediscovery) = &self.context.shared.rediscovery {
             rediscovery.handle_error(self.context.client, error);
         }
-        self.context.shared.error_reply(error, &self.cluster, slot)
+        self.context.shared.locate(Failure::Store(error.clone(), slot), &self.cluster)
     }
 
     pub(super) fn refresh_cluster(&mut self) {

@@ -15,6 +15,7 @@ use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::login::freshness::{Freshness, LONG_TIMEOUT};
 use crate::resp::commands::classify::{self, Command};
 use crate::resp::commands::client;
+use crate::resp::errors::Failure;
 use crate::resp::session::Session;
 use crate::resp::session::call_kind::CallKind;
 use crate::services::access::Event;
@@ -77,7 +78,7 @@ impl<'a> Gate<'a> {
         session: &mut Session,
         &Command { spec, kind, .. }: &Command,
         args: &[&[u8]],
-    ) -> Result<(), Reply> {
+    ) -> Result<(), Failure> {
         let ClientContext { shared, client } = self.context;
         if spec.flags.contains(Flags::NO_AUTH) {
             return Ok(());
@@ -92,8 +93,7 @@ impl<'a> Gate<'a> {
             {
                 self.confirm(session).await?;
             } else if !self.is_synced && !self.is_open() && !session.login.has_node_token {
-                let synced = self.sync(session, Freshness::IfPossible).await;
-                synced.map_err(|it| shared.keyless_error(&it))?;
+                self.sync(session, Freshness::IfPossible).await?;
             }
         }
         let context = if session.transaction.queued().is_some() { "multi" } else { "toplevel" };
@@ -104,7 +104,7 @@ impl<'a> Gate<'a> {
             }
             return Ok(());
         };
-        Err(denial.reply_to(session.login.caller().ok_or(NO_AUTH)?.name()))
+        Err(denial.reply_to(session.login.caller().ok_or(NO_AUTH)?.name()).into())
     }
 
     /// Returns whether this node leads a cluster without users.
@@ -114,7 +114,7 @@ impl<'a> Gate<'a> {
     }
 
     /// Fails unless a quorum confirms that the session's login reflects the latest users.
-    async fn confirm(&mut self, session: &mut Session) -> Result<(), Reply> {
+    async fn confirm(&mut self, session: &mut Session) -> Result<(), Error> {
         let shared = self.context.shared;
         if self.confirmation.is_none() && shared.access.is_replicated() {
             drop(
@@ -123,7 +123,7 @@ impl<'a> Gate<'a> {
             );
             self.confirmation = Some(self.sync(session, Freshness::Required).await);
         }
-        self.confirmation.clone().unwrap_or(Ok(())).map_err(|error| shared.keyless_error(&error))
+        self.confirmation.clone().unwrap_or(Ok(()))
     }
 
     async fn sync(&mut self, session: &mut Session, freshness: Freshness) -> Result<(), Error> {
@@ -139,7 +139,7 @@ impl<'a> Gate<'a> {
         &mut self,
         session: &mut Session,
         sink: &mut impl Sink,
-    ) -> Result<(), Reply> {
+    ) -> Result<(), Failure> {
         if queue_needs_quorum(session, sink).await {
             Box::pin(self.confirm(session)).await?;
         }
@@ -155,7 +155,8 @@ impl<'a> Gate<'a> {
                      and the EXEC call. This command is no longer allowed for the following \
                      reason: no permission for the {}",
                     denial.reason()
-                )));
+                ))
+                .into());
             }
         }
         Ok(())

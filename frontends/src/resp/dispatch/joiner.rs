@@ -15,6 +15,7 @@ use super::request::Call;
 use super::sink::Sink;
 use super::transaction;
 use crate::resp::commands::classify;
+use crate::resp::errors::Failure;
 use crate::resp::session::Session;
 use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::CommandQueue;
@@ -88,7 +89,7 @@ impl Joiner<'_, '_> {
 
     /// Makes a transaction a step, unless it needs a guard: its WATCH must be a step too.
     async fn defer_exec(&mut self, sink: &mut impl Sink, is_silent: bool) -> bool {
-        let Self { context, session, gate, executor, pipeline, call } = self;
+        let Self { context, session, gate, pipeline, call, .. } = self;
         let spec = call.command.spec;
         let (options, state) = (&context.shared.options, &session.transaction);
         let watch = state.deferred_watch;
@@ -108,13 +109,13 @@ impl Joiner<'_, '_> {
                 Recorder(*context).record(call.words(spec), CallStatus::Failed, Duration::ZERO);
                 pipeline.show(*context, session.db, call);
             }),
-            // A store error: do not join. The gate reports it after the earlier commands have run.
-            Err(error) if executor.error_behind(&error).is_some() => return false,
-            Err(error) => {
+            Err(Failure::Command(error)) => {
                 session.transaction.discard();
                 Recorder(*context).reject(spec);
                 Err(error)
             }
+            // A store error: do not join. The gate reports it after the earlier commands have run.
+            Err(_) => return false,
         };
         match ended {
             Ok((queue, watched)) => {

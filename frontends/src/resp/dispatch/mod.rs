@@ -3,7 +3,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `direct`, `collector` | The entry and the sink for callers without a connection |
+//! | `direct`, `direct_request`, `collector` | Serve callers without a connection |
 //! | `dispatcher` | Owns the session, admits each command, and decides where it runs |
 //! | `gate` | Checks the login and its permissions |
 //! | `follower` | Selects the commands that a follower serves in redirect mode |
@@ -22,6 +22,7 @@ pub(super) mod context;
 pub(super) mod deferred;
 pub(super) mod departure;
 pub(super) mod direct;
+mod direct_request;
 pub(super) mod dispatcher;
 mod executor;
 mod follower;

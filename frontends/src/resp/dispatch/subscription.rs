@@ -14,7 +14,7 @@ use super::executor::Executor;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::resp::codec::encode;
 use crate::resp::commands::classify::Command;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::Session;
 use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::CommandQueue;
@@ -39,13 +39,13 @@ impl Verb {
         self,
         executor: &mut Executor<'_>,
         args: &[&[u8]],
-    ) -> Result<(), Reply> {
+    ) -> Result<(), Failure> {
         if !self.subscribes {
             return Ok(());
         }
         check_names(args)?;
         let passed = executor.barrier().await;
-        passed.map_err(|error| executor.error_reply(&error, errors::NO_KEY_SLOT))
+        passed.map_err(|error| executor.fail(&error, errors::NO_KEY_SLOT))
     }
 
     /// Checks a call inside a transaction, where Redis does not allow SSUBSCRIBE.
@@ -133,7 +133,7 @@ impl Tentative {
         executor: &mut Executor<'_>,
         sink: &mut impl Sink,
         queue: &CommandQueue,
-    ) -> Result<(), Reply> {
+    ) -> Result<(), Failure> {
         let ClientContext { shared, client } = context;
         let subscribing = |spec| Verb::of(Command::new(spec, &[])).filter(|verb| verb.subscribes);
         if queue.specs().all(|spec| subscribing(spec).is_none()) {

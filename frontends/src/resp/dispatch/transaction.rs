@@ -21,7 +21,7 @@ use crate::large::Replies;
 use crate::resp::commands::classify::Command;
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{self, classify};
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::Session;
 use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::{CommandQueue, Queued};
@@ -41,16 +41,11 @@ pub(super) async fn watch(
     executor: &mut Executor<'_>,
     sink: &mut impl Sink,
     keys: &[&[u8]],
-) -> Reply {
-    let (mut batch, slot) = match watch_batch(context, session, keys) {
-        Ok(built) => built,
-        Err(error) => return error,
-    };
+) -> Result<Reply, Failure> {
+    let (mut batch, slot) = watch_batch(context, session, keys)?;
     executor.route_on_follower(sink, &mut batch, || follower::serves_watch(context, session)).await;
-    match executor.submit(sink, batch).await {
-        Ok(mut replies) => keep_versions(context, session, sink, keys, replies.pop()).await,
-        Err(error) => executor.error_reply(&error, slot),
-    }
+    let mut replies = executor.submit(sink, batch).await.map_err(|it| executor.fail(&it, slot))?;
+    Ok(keep_versions(context, session, sink, keys, replies.pop()).await)
 }
 
 /// Checks a WATCH. Returns the batch that reads its versions, and the slot of its first key.
@@ -167,7 +162,7 @@ pub(super) async fn reply(
         } else if is_local {
             let outcome = out_of_line(|| commands::run(session, shared, client, spec, args)).await;
             stays_open &= !matches!(outcome, Outcome::Close(_));
-            let reply = outcome.into_element();
+            let reply = outcome.into_element(shared);
             sink.maybe_yield(reply.bytes()).await;
             Some(reply)
         } else {
@@ -276,7 +271,7 @@ async fn commit(
     sink.set_transaction_bytes(session.transaction.bytes());
     let (queue, watched) = ended.map_err(|error| (error, CallStatus::Failed))?;
     let started = subscriptions.start(context, executor, sink, &queue).await;
-    started.map_err(|error| (error, CallStatus::Rejected))?;
+    started.map_err(|failure| (context.shared.encode(failure), CallStatus::Rejected))?;
     let (mut batch, slot) = build_batch(session, &queue, &watched).await;
     let mut replies = Vec::new();
     let uses_store = |Queued { spec, args, .. }| {

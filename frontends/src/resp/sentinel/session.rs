@@ -14,14 +14,15 @@ use super::subscriber::{Push, Subscriber};
 use super::topology::Topology;
 use super::{discovery, events};
 use crate::login::freshness::Freshness;
-use crate::login::{self, Login, LoginError};
+use crate::login::{self, Login};
 use crate::resp::codec::encode::{self, Protocol};
 use crate::resp::commands::hello::Handshake;
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{classify, client, command, version};
+use crate::resp::errors::{self, Failure};
+use crate::resp::session;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
-use crate::resp::{errors, session};
 use crate::services::access::Event;
 use crate::services::subscriptions::Topic;
 
@@ -114,7 +115,10 @@ impl<'a> Session<'a> {
                 let masters = vec![Reply::bulk(&self.monitor.options.master_name)];
                 Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(masters)])
             }
-            ("hello" | "auth", _) => self.handshake(&name, args).await.unwrap_or_else(|it| it),
+            ("hello" | "auth", _) => {
+                let result = self.handshake(&name, args).await;
+                result.unwrap_or_else(|failure| self.monitor.shared.encode(failure))
+            }
             _ => errors::unknown_command(typed, args),
         };
         self.reply(reply);
@@ -161,7 +165,7 @@ impl<'a> Session<'a> {
                 .await;
             synced.map_err(|error| discovery::failover_error(self.monitor, &error))?;
         }
-        let loading = access.is_locked().then(|| errors::login(LoginError::Loading));
+        let loading = access.is_locked().then(|| self.monitor.shared.encode(Failure::Locked));
         let caller = self.state.login.caller().ok_or(loading.unwrap_or(NO_AUTH))?;
         if let Some((spec, args)) = guarded {
             caller.user().authorize(spec, args).map_err(|denial| {
@@ -234,7 +238,7 @@ impl<'a> Session<'a> {
     }
 
     /// AUTH or HELLO.
-    async fn handshake(&mut self, name: &str, args: &[&[u8]]) -> Result<Reply, Reply> {
+    async fn handshake(&mut self, name: &str, args: &[&[u8]]) -> Result<Reply, Failure> {
         let (ServerState { access, backend, .. }, client) = (&self.monitor.shared, &*self.client);
         let (login, describe) = (&mut self.state.login, &|| describe(client));
         let handshake = Handshake { access, backend, client, login, describe };
@@ -279,7 +283,7 @@ impl<'a> Session<'a> {
         self.is_silent &= !matches!(outcome, Outcome::Always(_));
         self.is_closing |= matches!(outcome, Outcome::Close(_));
         if !matches!(outcome, Outcome::NoReply) {
-            self.reply(outcome.into_element());
+            self.reply(outcome.into_element(&self.monitor.shared));
         }
     }
 

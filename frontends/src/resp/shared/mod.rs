@@ -61,7 +61,7 @@ use runtimes::Runtimes;
 use stats::Stats;
 use tracking::Tracking;
 
-use super::errors;
+use super::errors::Failure;
 use super::options::Options;
 use crate::backend::topology::Topology;
 use crate::backend::{Backend, Routing, Services};
@@ -169,14 +169,21 @@ impl ServerState {
         self.is_standalone() || client.info().hides_cluster
     }
 
-    /// Returns the reply for a store error. A standalone node never redirects.
-    pub(super) fn error_reply(&self, error: &Error, cluster: &Cluster, slot: u16) -> Reply {
+    /// Returns the reply for a failure. A standalone node never redirects.
+    pub(super) fn encode(&self, failure: Failure) -> Reply {
+        let cluster = self.backend.cluster();
+        self.locate(failure, &cluster).into_reply(&cluster)
+    }
+
+    /// Turns a store error into a redirect, if this node knows where the client should go.
+    pub(super) fn locate(&self, failure: Failure, cluster: &Cluster) -> Failure {
+        let Failure::Store(error, slot) = failure else { return failure };
         if let Some(node) = self.backend.services.successor.contact(slot)
-            && *error != Error::Unknown
+            && error != Error::Unknown
         {
-            return errors::moved(slot, &node);
-        } else if let Some(reason) = self.backend.services.successor.explain(error) {
-            return Reply::error(format!("TRYAGAIN {reason}"));
+            return Failure::Moved(slot, Box::new(node));
+        } else if let Some(reason) = self.backend.services.successor.explain(&error) {
+            return Reply::error(format!("TRYAGAIN {reason}")).into();
         }
         let topology = || Topology::new(&self.backend.services, cluster);
         let slot = self.own_slot(slot);
@@ -188,17 +195,12 @@ impl ServerState {
             _ => false,
         };
         if !is_down {
-            return errors::reply(error, cluster, slot);
+            return Failure::Store(error, slot);
         }
         match topology().own_with_reported_leader().as_ref().and_then(|own| own.leader()) {
-            Some(leader) => errors::moved(slot, leader),
-            None => errors::reply(&Error::NoLeader, cluster, slot),
+            Some(leader) => Failure::Moved(slot, Box::new(leader.clone())),
+            None => Failure::Store(Error::NoLeader, slot),
         }
-    }
-
-    /// Returns the reply for a store error of a command that has no key.
-    pub(super) fn keyless_error(&self, error: &Error) -> Reply {
-        self.error_reply(error, &self.backend.cluster(), errors::NO_KEY_SLOT)
     }
 
     /// Returns the slot for a redirect within the group. Clients update their slot map from MOVED,

@@ -285,10 +285,10 @@ impl Client {
         self.is_dismissed.store(self.is_proxied(), Ordering::SeqCst);
     }
 
-    /// Waits for [`Client::dismiss`]. Works only inside [`Client::run_until_killed`].
-    pub(crate) async fn dismissed(&self) {
-        let is_dismissed = || self.is_dismissed.load(Ordering::SeqCst);
-        poll_fn(|_| if is_dismissed() { Poll::Ready(()) } else { Poll::Pending }).await;
+    /// Returns whether a proxy's client has been [dismissed](Client::dismiss).
+    #[inline]
+    pub(crate) fn is_dismissed(&self) -> bool {
+        self.is_dismissed.load(Ordering::SeqCst)
     }
 
     fn signal(&self, flag: &AtomicBool) {

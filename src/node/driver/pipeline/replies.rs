@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use raftkv_replica::Outcome;
+use raftkv_replica::requests::BatchId;
 use tokio::time::Instant;
 
 use crate::process::io_threads::ThreadIndex;
-use crate::requests::group_commit::BatchId;
-use crate::requests::responder::Responder;
+use crate::requests::client::Request;
 use crate::shared::NodeShared;
 
 #[derive(Debug)]
@@ -25,24 +25,25 @@ impl Replies {
     }
 
     /// Sends an outcome. [`Replies::flush`] wakes the clients on I/O threads.
-    pub(super) fn send(&mut self, reply: Responder, outcome: Outcome, batch: BatchId) {
-        self.record(batch);
-        reply.send_with(outcome, |thread, waker| match thread {
-            Some(ThreadIndex(index)) => self.by_thread[index].push(waker),
-            None => waker.wake(),
+    pub(super) fn send(&mut self, request: &mut Request, outcome: Outcome) {
+        self.record(request.batch);
+        let now = Instant::now();
+        request.reply(outcome, |client, outcome| match client.send(outcome, now) {
+            Some((waker, Some(ThreadIndex(index)))) => self.by_thread[index].push(waker),
+            Some((waker, None)) => waker.wake(),
+            None => {}
         });
     }
 
     /// Tells group commit that a request no longer delays the next batch.
-    pub(super) fn record(&mut self, batch: BatchId) {
-        self.batches.push(batch);
+    pub(super) fn record(&mut self, batch: Option<BatchId>) {
+        self.batches.extend(batch);
     }
 
     pub(super) fn flush(&mut self, now: Instant) {
-        if self.batches.is_empty() {
-            return;
+        if !self.batches.is_empty() {
+            self.shared.queue.record_replies(self.batches.drain(..), now);
         }
-        self.shared.group_commit.record_replies(self.batches.drain(..), now);
         for (index, replies) in self.by_thread.iter_mut().enumerate() {
             if !replies.is_empty() {
                 let next = Vec::with_capacity(replies.len());

@@ -10,14 +10,13 @@ use std::time::Duration;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_replica::OffloadedReads;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::platform::{abort, allocator};
 use raftkv_support::task;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::requests::responder::Responder;
+use crate::requests::client::Responder;
 use crate::shared::NodeShared;
 use time_sharing::{ReadPool, TimeShare};
 
@@ -63,25 +62,20 @@ impl Workers {
     }
 
     /// Runs a client's expensive reads, and keeps its permit and its reservation meanwhile.
-    pub(super) fn read_keys(
-        &self,
-        reply: Responder,
-        offloaded: OffloadedReads,
-        permit: Option<OwnedSemaphorePermit>,
-        reservation: Option<Reservation>,
-    ) {
+    pub(super) fn read_keys(&self, mut reply: Responder, offloaded: OffloadedReads) {
         let (metrics, pool) = (Arc::clone(&self.metrics), self.reads.clone());
+        let reservation = reply.0.reservation.take();
         self.read(reply, Responder::poll_closed, move |reply, slot| {
             if offloaded.reads.is_isolated() {
                 let outcome = read_isolated(offloaded, &metrics);
-                drop((permit, slot, reservation));
+                drop((slot, reservation));
                 return reply.send(outcome);
             }
             let share = TimeShare::new(pool, slot, reply, reservation);
             let (replies, lookups) =
                 offloaded.view.read_supervised(&offloaded.reads, offloaded.clock_ms, &share);
             metrics.record_lookups(lookups);
-            drop((permit, offloaded));
+            drop(offloaded);
             share.into_responder().send(Ok(replies));
         });
     }

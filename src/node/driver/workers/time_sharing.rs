@@ -14,7 +14,7 @@ use raftkv_storage::keyspace::command::Supervisor;
 use raftkv_storage::keyspace::memory::{Loan, Reservation};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::requests::responder::Responder;
+use crate::requests::client::Responder;
 
 const TIME_SLICE: Duration = Duration::from_millis(20);
 /// A read lends its unused memory only after running this long; a short one soon needs it back.
@@ -113,7 +113,7 @@ impl Supervisor for TimeShare {
 
 impl RunningRead {
     fn has_client_left(&self) -> bool {
-        self.reply.is_closed() || self.reservation.as_ref().is_some_and(Reservation::is_abandoned)
+        self.reply.0.is_closed() || self.reservation.as_ref().is_some_and(Reservation::is_abandoned)
     }
 
     /// Gives up the slot, and the working memory beyond `kept_bytes`, if the read may be paused.

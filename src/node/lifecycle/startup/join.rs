@@ -32,7 +32,7 @@ use crate::disk::markers;
 use crate::handle::Handle;
 use crate::peers::advertise;
 use crate::peers::reports::{checked_addresses, parse_cluster_id};
-use crate::requests::request::Control;
+use crate::requests::control::Control;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

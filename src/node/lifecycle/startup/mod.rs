@@ -40,13 +40,13 @@ use crate::disk::Disk;
 use crate::disk::markers::{self, MarkerState};
 use crate::disk::snapshots::Snapshots;
 use crate::driver::{
-    ClusterView, Driver, Durability, Forwarding, Members, NamedPeers, Peers, Sources,
+    ClusterView, Driver, Durability, Members, NamedPeers, Peers, RequestPipeline, Sources,
 };
 use crate::peers::address_book::AddressBook;
 use crate::peers::advertise;
 use crate::peers::reports::ReportEvent;
 use crate::process::cpu_probe::CpuProbe;
-use crate::requests::request::Request;
+use crate::requests::control::Control;
 use crate::shared::NodeShared;
 pub(crate) use join::Joiner;
 use join::Log;
@@ -60,7 +60,7 @@ const INBOUND_MAX: usize = 4096;
 pub(crate) struct Links {
     pub(crate) cluster: watch::Sender<Arc<Cluster>>,
     pub(crate) shared: Arc<NodeShared>,
-    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) controls: mpsc::Receiver<Control>,
     pub(crate) reports: mpsc::Receiver<ReportEvent>,
 }
 
@@ -194,7 +194,7 @@ fn assemble(
     replayed: Replayed,
     Own { addresses, incarnation, start, marks }: Own,
     survey: &mut Survey,
-    Links { cluster, shared, requests, reports }: Links,
+    Links { cluster, shared, controls, reports }: Links,
 ) -> anyhow::Result<(Driver, Sources, Routes)> {
     let OldPeers { electorate, fallbacks } = std::mem::take(&mut survey.old_peers);
     let (snapshot_dir, options) = (opened.data_dir.snapshot_dir(), options(config));
@@ -254,7 +254,7 @@ fn assemble(
     let (streams, forwarded) = transport.forwarding();
     let services = Routes::new(transport.service()).add_service(streams.service());
     let router = Router::new(seed(), &replica, limits);
-    let forwarding = Forwarding::new(router, streams, Arc::clone(&shared));
+    let pipeline = RequestPipeline::new(router, streams, Arc::clone(&shared));
     let cluster = ClusterView::new(cluster, transport.clone());
     let book = AddressBook::new(advertise::from_flags(config)).with_fallbacks(fallbacks.clone());
     let members = Members::new(config.node, addresses, book);
@@ -263,8 +263,8 @@ fn assemble(
     let peers = Peers::new(transport, cluster, members, named, Arc::clone(&shared));
     let durability = Durability::new(disk, snapshots, archiver, Arc::clone(&shared));
     let probe = CpuProbe::start().context("cannot start the CPU probe's thread")?;
-    let driver = Driver::new(replica, durability, log_reader, peers, forwarding, probe, shared);
-    let sources = Sources { requests, inbound, forwarded, reports, done, taken };
+    let driver = Driver::new(replica, durability, log_reader, peers, pipeline, probe, shared);
+    let sources = Sources { controls, inbound, forwarded, reports, done, taken };
     Ok((driver, sources, services))
 }
 

@@ -1,10 +1,10 @@
 //! Three replicas with routers, on a network that loses the messages that a test selects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raftkv_raft::{Options, Role};
 use raftkv_replica::limits::Limits;
-use raftkv_replica::router::{Frame, JobId, Output, Progress, Router, Tag, ToFollower};
+use raftkv_replica::router::{Frame, JobId, Output, Progress, Router, Tag, ToFollower, Work};
 use raftkv_replica::{Input, Outcome, Polled, Replica, Report, RequestId, ScriptWork, Settings};
 use raftkv_storage::keyspace::command::{Batch, Position, lookup};
 use raftkv_storage::keyspace::waits::Call;
@@ -20,6 +20,8 @@ pub(super) fn integer(value: i64) -> Outcome {
 pub(super) struct Node {
     pub(super) replica: Replica,
     pub(super) router: Router,
+    /// The first attempts that the router has returned, and that have not started.
+    attempts: VecDeque<Output>,
     jobs: BTreeMap<RequestId, JobId>,
     pub(super) script_job: Option<Box<ScriptWork>>,
 }
@@ -78,9 +80,16 @@ impl Routed {
         for (session, (id, replica)) in (1..).zip(cluster.replicas) {
             assert_eq!(replica.keyspace().cluster().level, level);
             let router = Router::new(session, &replica, Limits::default());
-            routed
-                .nodes
-                .insert(id, Node { replica, router, jobs: BTreeMap::new(), script_job: None });
+            routed.nodes.insert(
+                id,
+                Node {
+                    replica,
+                    router,
+                    attempts: VecDeque::new(),
+                    jobs: BTreeMap::new(),
+                    script_job: None,
+                },
+            );
         }
         routed.settle();
         let mut ids = routed.ids();
@@ -98,10 +107,14 @@ impl Routed {
 
     pub(super) fn submit_batch(&mut self, at: NodeId, batch: Batch) -> RequestId {
         let id = self.next_id();
-        let Node { router, replica, .. } = self.node(at);
-        router.submit(id, batch, replica);
+        self.route(at, id, Work::Batch(batch));
         self.settle();
         id
+    }
+
+    fn route(&mut self, at: NodeId, id: RequestId, work: Work) {
+        let Node { router, replica, attempts, .. } = self.node(at);
+        attempts.extend(router.submit(id, work, replica).map(|(job, work)| Output::Job(job, work)));
     }
 
     /// Submits a batch behind another, without running an iteration. Returns its ID and position.
@@ -113,9 +126,8 @@ impl Routed {
     ) -> (RequestId, Option<Position>) {
         let (id, mut batch) = (self.next_id(), batch(commands));
         batch.follow(predecessor);
-        let Node { router, replica, .. } = self.node(at);
-        router.submit(id, batch, replica);
-        (id, router.position(id))
+        self.route(at, id, Work::Batch(batch));
+        (id, self.node(at).router.position(id))
     }
 
     /// Runs commands that must complete without a tick.
@@ -134,8 +146,7 @@ impl Routed {
         let id = self.next_id();
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let call = Call::new(lookup(words[0]).unwrap(), &words[1..]);
-        let Node { router, replica, .. } = self.node(at);
-        router.block(id, call.into(), 0, replica);
+        self.route(at, id, Work::Blocking(Box::new(call.into()), 0));
         id
     }
 
@@ -213,7 +224,7 @@ impl Routed {
 
     /// Runs one turn, and returns whether it had an effect.
     fn turn(&mut self, id: NodeId) -> bool {
-        let Node { replica, router, jobs, script_job } = self.node(id);
+        let Node { replica, router, attempts, jobs, script_job } = self.node(id);
         let effects = replica.iterate(|| 0);
         *script_job = effects.script_job.or(script_job.take());
         if let Some(last) = effects.write.entries.last() {
@@ -232,43 +243,45 @@ impl Routed {
         router.advance(replica);
         let early_replies = router.early_replies().count();
         let messages = [effects.messages, effects.messages_after_sync].concat();
-        let is_busy =
-            router.has_output() || !messages.is_empty() || replica.wake_at_ms() == Some(0);
+        let is_busy = router.has_output()
+            || !attempts.is_empty()
+            || !messages.is_empty()
+            || replica.wake_at_ms() == Some(0);
         self.early_replies += early_replies;
         for envelope in messages {
             if self.connects(id, envelope.to) && !self.lagging.contains(&envelope.to) {
                 self.node(envelope.to).replica.step(envelope);
             }
         }
-        while let Some(output) = self.node(id).router.next_output() {
+        while let Some(output) = self.node(id).next_output() {
             self.perform(id, output);
         }
         is_busy
     }
 
     fn perform(&mut self, id: NodeId, output: Output) {
-        if self.holds_jobs && matches!(output, Output::Execute { .. }) {
+        if self.holds_jobs && matches!(output, Output::Job(_, Work::Batch(_))) {
             return self.held_jobs.push((id, output));
         }
         if self.delayed.contains(&id) && matches!(output, Output::ToLeader(..)) {
             return self.delayed_frames.push((id, output));
         }
         let (request, refusal) = (self.next_id(), self.refusal);
-        if let (Output::Execute { batch, .. }, None) = (&output, refusal) {
+        if let (Output::Job(_, Work::Batch(batch)), None) = (&output, refusal) {
             self.isolations.push(batch.is_isolated());
         }
         let Node { replica, router, jobs, .. } = self.node(id);
         match output {
-            Output::Execute { job, batch, .. } => match refusal {
+            Output::Job(job, Work::Batch(batch)) => match refusal {
                 Some(reason) => router.complete(job, Err(Error::Unavailable(reason)), replica),
                 None => {
                     jobs.insert(request, job);
                     replica.submit(request, batch);
                 }
             },
-            Output::Block { job, call, origin, .. } => {
+            Output::Job(job, Work::Blocking(call, origin)) => {
                 jobs.insert(request, job);
-                router.start_blocking(job, request, call, origin, replica);
+                router.start_blocking(job, request, *call, origin, replica);
             }
             Output::Unblock(job) => {
                 if let Some((request, _)) = jobs.iter().find(|(_, known)| **known == job) {
@@ -316,5 +329,11 @@ impl Routed {
     fn next_id(&mut self) -> RequestId {
         self.last_id += 1;
         RequestId(self.last_id)
+    }
+}
+
+impl Node {
+    pub(super) fn next_output(&mut self) -> Option<Output> {
+        self.attempts.pop_front().or_else(|| self.router.next_output())
     }
 }

@@ -15,7 +15,7 @@ fn linked() -> (Routed, NodeId, NodeId) {
 }
 
 fn next_job(node: &mut Node) -> JobId {
-    let Some(Output::Execute { job, .. }) = node.router.next_output() else { panic!("no job") };
+    let Some(Output::Job(job, _)) = node.next_output() else { panic!("no job") };
     job
 }
 

@@ -9,7 +9,6 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
-use raftkv_storage::outcome::Error;
 
 use super::{Dispatcher, Flow, slots};
 use crate::resp::commands::classify::Command;
@@ -17,7 +16,7 @@ use crate::resp::dispatch::follower;
 use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::{self, Call};
 use crate::resp::dispatch::sink::Sink;
-use crate::resp::errors;
+use crate::resp::errors::Failure;
 use crate::resp::session::call_kind::CallKind;
 use crate::services::metrics::commands::CallStatus;
 
@@ -37,7 +36,7 @@ pub(super) enum SlowCheck {
 pub(super) enum NotAdmitted {
     Needs(SlowCheck),
     /// An error that counts as a rejected call, and fails an open transaction.
-    Rejected(Reply),
+    Rejected(Failure),
     /// The reply of a data command, if it is known without the store.
     Answered(Reply),
 }
@@ -69,7 +68,9 @@ impl Dispatcher<'_> {
             unless(login.caller().is_some() && login.admit(), SlowCheck::Login)?;
         }
         if done < SlowCheck::Permission {
-            call.command.check_arity(args).map_err(|it| slots::reject(services, call, it))?;
+            call.command
+                .check_arity(args)
+                .map_err(|it| slots::reject(services, call, it.into()))?;
             unless(self.gate.permits(&self.session, &call.command, args), SlowCheck::Permission)?;
         }
         if done < SlowCheck::OtherThreads {
@@ -79,7 +80,7 @@ impl Dispatcher<'_> {
                 self.check_slots(call).map_err(NotAdmitted::Rejected)?;
             }
             request::check(shared, &self.session, call, is_queued)
-                .map_err(NotAdmitted::Rejected)?;
+                .map_err(|error| NotAdmitted::Rejected(error.into()))?;
             unless(!self.executor.must_poll(spec), SlowCheck::OtherThreads)?;
         }
         if done < SlowCheck::Leadership && is_batched && !self.executor.is_open() {
@@ -116,7 +117,7 @@ impl Dispatcher<'_> {
                     return Ok(Break(Flow::Malformed));
                 }
                 SlowCheck::Start | SlowCheck::Login => Ok(()),
-                SlowCheck::Permission => Box::pin(self.authorize(sink, pipeline, call)).await?,
+                SlowCheck::Permission => Box::pin(self.authorize(pipeline, call)).await,
                 SlowCheck::OtherThreads => {
                     self.executor.poll_other_threads().await;
                     Ok(())
@@ -143,19 +144,12 @@ impl Dispatcher<'_> {
         if let NotAdmitted::Answered(reply) = stop {
             self.finish_local(pipeline, call, CallStatus::of(&reply), Duration::ZERO);
             self.queue_reply(pipeline, reply, is_silent);
-        } else if let NotAdmitted::Rejected(error) = stop {
-            // The shard may resume at any moment, and later commands must not overtake this one.
-            if self.context.shared.backend.services.has_strict_slots
-                && errors::is_not_serving(&error)
-            {
-                let refusal = self.executor.error_behind(&error).unwrap_or(Error::NoLeader);
-                Box::pin(self.stop_pipeline(sink, pipeline, call, &refusal)).await?;
-            }
+        } else if let NotAdmitted::Rejected(failure) = stop {
+            let error = Box::pin(self.fail(sink, pipeline, call, failure)).await?;
             if is_known {
                 self.recorder().reject(resolved);
             }
             let reply = self.session.transaction.refuse(kind, error);
-            let reply = self.refer(reply, call);
             self.queue_reply(pipeline, reply, is_silent);
         }
         Ok(Break(Flow::Continue))
@@ -164,10 +158,9 @@ impl Dispatcher<'_> {
     /// Checks a call against the latest users, which may take a round trip to the leader.
     async fn authorize(
         &mut self,
-        sink: &mut impl Sink,
         pipeline: &mut PipelineBatch,
         call: &Call<'_>,
-    ) -> io::Result<Result<(), NotAdmitted>> {
+    ) -> Result<(), NotAdmitted> {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         // Later writes on this node must not overtake a subscription while the leader is asked.
         let caller =
@@ -178,16 +171,17 @@ impl Dispatcher<'_> {
         let started = Instant::now();
         let checked = self.gate.authorize(&mut self.session, &call.command, args).await;
         self.executor.note_wait(started.elapsed());
-        if let Some(error) = checked.as_ref().err().and_then(|it| self.executor.error_behind(it)) {
-            self.stop_pipeline(sink, pipeline, call, &error).await?;
-        }
-        Ok(checked.map_err(|it| slots::reject(&self.context.shared.backend.services, call, it)))
+        checked.map_err(|it| slots::reject(&self.context.shared.backend.services, call, it))
     }
 
     /// Stops a call that needs a higher feature level. The store would refuse its whole batch.
     async fn check_level(&mut self, call: &Call<'_>, is_batched: bool) -> Option<NotAdmitted> {
         let required = call.command.spec.required_level(&call.args[1..]);
         let error = self.executor.level_error(required).await?;
-        Some(if is_batched { NotAdmitted::Answered(error) } else { NotAdmitted::Rejected(error) })
+        Some(if is_batched {
+            NotAdmitted::Answered(error)
+        } else {
+            NotAdmitted::Rejected(error.into())
+        })
     }
 }

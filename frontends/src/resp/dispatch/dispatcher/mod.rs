@@ -23,7 +23,8 @@ use tokio::time::Instant;
 
 use super::context::ClientContext;
 use super::departure::Doubts;
-use super::executor::{DirectRequest, Executor};
+use super::direct_request::DirectRequest;
+use super::executor::Executor;
 use super::gate::Gate;
 use super::joiner::Joiner;
 use super::pipeline::PipelineBatch;
@@ -37,6 +38,7 @@ use crate::resp::codec::cross_protocol::is_http_word;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::commands::classify::Command;
 use crate::resp::commands::outcome::Outcome;
+use crate::resp::errors::Failure;
 use crate::resp::session::Session;
 use crate::resp::session::call_kind::CallKind;
 use crate::resp::shared::rediscovery::Referral;
@@ -56,8 +58,8 @@ pub(crate) enum Flow {
     Malformed,
     /// As `Malformed`, for well-formed input over a size limit: much more of it may follow.
     Oversized,
-    /// The client is a proxy, and the rest of the input is in its protocol.
-    Attached,
+    /// A proxy's client has been killed. The proxy is told at once, and no reply follows.
+    Dismissed,
     /// The client is a proxy, and the rest of the input is the frames of a link.
     Link,
 }
@@ -78,6 +80,7 @@ pub(crate) struct Dispatcher<'a> {
     gate: Gate<'a>,
     executor: Executor<'a>,
     referral: Referral,
+    direct_failure: Option<Box<Failure>>,
     /// The last command whose checks have begun. A panic is reported under its name.
     latest: Option<&'static Spec>,
 }
@@ -87,7 +90,15 @@ impl<'a> Dispatcher<'a> {
         session.publish_login(context.shared, context.client);
         let gate = Gate::new(context, &mut session);
         let executor = Executor::new(context, session.is_standalone);
-        Self { context, session, gate, executor, referral: Referral::default(), latest: None }
+        Self {
+            context,
+            session,
+            gate,
+            executor,
+            referral: Referral::default(),
+            direct_failure: None,
+            latest: None,
+        }
     }
 
     pub(super) fn for_direct(mut self, request: DirectRequest) -> Self {
@@ -242,8 +253,9 @@ impl<'a> Dispatcher<'a> {
         } else if kind == CallKind::Watch {
             self.execute(sink, pipeline, call.input).await?;
             let session = &mut self.session;
-            let reply =
+            let watched =
                 transaction::watch(self.context, session, &mut self.executor, sink, args).await;
+            let reply = watched.unwrap_or_else(|failure| self.encode(failure, call));
             let duration = self.executor.take_submitted().duration;
             self.finish_local(pipeline, call, CallStatus::of(&reply), duration);
             reply
@@ -252,7 +264,8 @@ impl<'a> Dispatcher<'a> {
                 self.execute(sink, pipeline, call.input).await?;
             }
             let started = Instant::now();
-            let error = self.subscription_command(sink, pipeline, verb, call).await?;
+            let failure = self.subscription_command(sink, pipeline, verb, call).await?;
+            let error = failure.map(|failure| self.encode(failure, call));
             let status = error.as_ref().map_or(CallStatus::Done, CallStatus::of);
             self.finish_local(pipeline, call, status, started.elapsed());
             let Some(error) = error else { return Ok(Flow::Continue) };
@@ -262,7 +275,6 @@ impl<'a> Dispatcher<'a> {
         } else {
             return self.data_command(sink, pipeline, call, flags, is_forwarded).await;
         };
-        let reply = self.refer(reply, call);
         self.queue_reply(pipeline, reply, is_silent);
         Ok(Flow::Continue)
     }
@@ -295,20 +307,43 @@ impl<'a> Dispatcher<'a> {
         self.session.transaction.fail();
         self.recorder().reject(call.command.resolved);
         let error = self.executor.failure().unwrap_or(error);
-        let reply = self.executor.error_reply(&error, call.slot());
-        let reply = self.refer(reply, call);
+        let failure = self.executor.fail(&error, call.slot());
+        let reply = self.encode(failure, call);
         self.queue_reply(pipeline, reply, is_silent);
         Ok(Flow::Continue)
     }
 
-    /// Replaces CLUSTERDOWN by a redirect, if the client is due for a [`Referral`].
-    fn refer(&mut self, reply: Reply, call: &Call<'_>) -> Reply {
-        if !matches!(&reply, Reply::Error(text) if text.starts_with(b"CLUSTERDOWN ")) {
-            return reply;
+    /// Returns the reply to a command that has failed outside a batch. If its client may resend it,
+    /// the rest of the pipeline is refused, so that no later command overtakes it.
+    async fn fail(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut PipelineBatch,
+        call: &Call<'_>,
+        failure: Failure,
+    ) -> io::Result<Reply> {
+        if let Some(error) = failure.refusal() {
+            self.stop_pipeline(sink, pipeline, call, &error).await?;
         }
+        if self.executor.is_direct() {
+            self.direct_failure = Some(Box::new(failure.clone()));
+        }
+        let shared = self.context.shared;
+        Ok(self.encode(shared.locate(failure, &shared.backend.cluster()), call))
+    }
+
+    /// Encodes a failure. CLUSTERDOWN becomes a redirect, if the client is due for a [`Referral`].
+    fn encode(&mut self, failure: Failure, call: &Call<'_>) -> Reply {
         let ClientContext { shared, client } = self.context;
-        let target = self.referral.target(&shared.backend, client);
-        target.map_or(reply, |member| errors::moved(shared.own_slot(call.slot()), &member))
+        match failure.is_outage().then(|| self.referral.target(&shared.backend, client)).flatten() {
+            Some(member) => errors::moved(shared.own_slot(call.slot()), &member),
+            None => failure.into_reply(&shared.backend.cluster()),
+        }
+    }
+
+    /// Takes the failure of a direct request's last command, if that has failed outside a batch.
+    pub(super) fn take_failure(&mut self) -> Option<Failure> {
+        self.direct_failure.take().map(|failure| *failure)
     }
 
     /// Returns the redirect for a command of a transaction. Redis Cluster sends it in place of
@@ -368,6 +403,11 @@ impl<'a> Dispatcher<'a> {
         }
         let (reply, is_silent, flow) = match outcome {
             Outcome::Reply(reply) => (reply, is_silent, Flow::Continue),
+            Outcome::Failed(failure) => (
+                Box::pin(self.fail(sink, pipeline, call, failure)).await?,
+                is_silent,
+                Flow::Continue,
+            ),
             Outcome::Large(reply) => {
                 self.finish_local(pipeline, call, CallStatus::of(&reply), started.elapsed());
                 return Box::pin(self.send_page(sink, reply, is_silent)).await;
@@ -382,9 +422,6 @@ impl<'a> Dispatcher<'a> {
             }
         };
         self.finish_local(pipeline, call, CallStatus::of(&reply), started.elapsed());
-        if let Some(error) = self.executor.error_behind(&reply) {
-            Box::pin(self.stop_pipeline(sink, pipeline, call, &error)).await?;
-        }
         // Building the reply was work, even if it is suppressed.
         sink.maybe_yield(reply.bytes()).await;
         self.queue_reply(pipeline, reply, is_silent);
@@ -407,10 +444,9 @@ impl<'a> Dispatcher<'a> {
         is_silent: bool,
     ) -> io::Result<Flow> {
         let Self { context, session, gate, executor, .. } = self;
-        if let Err(error) = gate.authorize_queue(session, sink).await {
-            if let Some(refusal) = executor.error_behind(&error) {
-                executor.note_refusal(&refusal);
-            }
+        if let Err(failure) = gate.authorize_queue(session, sink).await {
+            failure.refusal().iter().for_each(|refusal| executor.note_refusal(refusal));
+            let error = context.shared.encode(failure);
             session.transaction.discard();
             Recorder(*context).reject(exec.spec);
             return self.send_reply(sink, error, is_silent).await;
@@ -434,7 +470,7 @@ impl<'a> Dispatcher<'a> {
         pipeline: &mut PipelineBatch,
         verb: Verb,
         call: &Call<'_>,
-    ) -> io::Result<Option<Reply>> {
+    ) -> io::Result<Option<Failure>> {
         let (ClientContext { shared, client }, args) = (self.context, &call.args[1..]);
         pipeline.begin_subscription_change(self.context);
         if let Err(error) = verb.prepare(&mut self.executor, args).await {
@@ -443,7 +479,7 @@ impl<'a> Dispatcher<'a> {
         for name in verb.names(self.context, args) {
             let confirmation = match verb.apply(self.context, &mut self.session, name) {
                 Ok(confirmation) => confirmation,
-                Err(error) => return Ok(Some(error)),
+                Err(error) => return Ok(Some(error.into())),
             };
             // A subscription's messages go between its two confirmations.
             let after = client.mailbox.end().filter(|_| !verb.subscribes);

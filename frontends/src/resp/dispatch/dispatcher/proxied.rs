@@ -49,7 +49,7 @@ impl Dispatcher<'_> {
         }
         self.executor.set_proxied(greeting);
         sink.put_notice(&Notice::Ready);
-        Flow::Attached
+        Flow::Continue
     }
 
     /// Returns the current request of a proxy.
@@ -162,7 +162,8 @@ impl Dispatcher<'_> {
     }
 
     /// Ends a request whose replies are in the sink.
-    pub(crate) fn end_proxied(&mut self, sink: &mut impl Sink, answered: usize) {
+    pub(crate) fn end_proxied(&mut self, sink: &mut impl Sink, dispatched: usize) {
+        let answered = self.proxied().answered.unwrap_or(dispatched);
         if self.has_changed_session() {
             let state = self.session.describe(self.context.shared, self.context.client);
             sink.put_notice(&Notice::State(state));

@@ -15,7 +15,7 @@ use crate::resp::commands::classify::Command;
 use crate::resp::commands::command::differences;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::transaction;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::call_kind::CallKind;
 
 /// Returns whether a call has one key, which this node serves. It needs no further slot check.
@@ -27,21 +27,20 @@ pub(super) fn serves_only_key(services: &Services, spec: &Spec, args: &[&[u8]]) 
 
 /// Rejects a call. With strict slots, it explains a missing subcommand such as CLUSTER SETSLOT.
 #[cold]
-pub(super) fn reject(services: &Services, call: &Call<'_>, error: Reply) -> NotAdmitted {
+pub(super) fn reject(services: &Services, call: &Call<'_>, error: Failure) -> NotAdmitted {
     let subcommand = call.args.get(1).filter(|_| services.has_strict_slots);
     let reason = subcommand.and_then(|it| differences::why_absent(call.command.spec.name, it));
     let Some(reason) = reason else { return NotAdmitted::Rejected(error) };
     let name = call.args[..2].join(&b' ').to_ascii_uppercase();
-    NotAdmitted::Rejected(Reply::error(format!(
-        "ERR {} is not supported: {reason}",
-        name.escape_ascii()
-    )))
+    NotAdmitted::Rejected(
+        Reply::error(format!("ERR {} is not supported: {reason}", name.escape_ascii())).into(),
+    )
 }
 
 impl Dispatcher<'_> {
     /// Checks a call's slots, and adds them to those of its transaction.
     #[inline(never)]
-    pub(super) fn check_slots(&mut self, call: &Call<'_>) -> Result<(), Reply> {
+    pub(super) fn check_slots(&mut self, call: &Call<'_>) -> Result<(), Failure> {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         let slots = match kind {
             CallKind::Exec => self.session.transaction.slots(),
@@ -49,7 +48,7 @@ impl Dispatcher<'_> {
             _ => spec.slots(args),
         };
         if slots == KeySlots::Several {
-            return Err(CROSS_SLOT);
+            return Err(CROSS_SLOT.into());
         }
         let successor = &self.context.shared.backend.services.successor;
         if successor.contact(0).is_some() {
@@ -59,11 +58,11 @@ impl Dispatcher<'_> {
             let channel = args.first().filter(|_| has_channel).map(|it| slot_of(it));
             let slot = if let KeySlots::One(slot) = slots { Some(slot) } else { channel };
             if let Some((slot, node)) = slot.and_then(|it| Some((it, successor.contact(it)?))) {
-                return Err(errors::moved(slot, &node));
+                return Err(Failure::Moved(slot, Box::new(node)));
             } else if kind == CallKind::Data && !spec.takes_keys() {
                 // After a redirect, a command such as FLUSHALL would cover other slots.
                 let reason = "the slots have moved to another deployment; see CLUSTER SLOTS";
-                return Err(errors::not_serving(&Refusal::Conflict(reason.to_owned())));
+                return Err(Failure::Shard(Refusal::Conflict(reason.to_owned())));
             }
         }
         if let Some(shards) = &self.context.shared.backend.services.shards
@@ -78,7 +77,7 @@ impl Dispatcher<'_> {
                 && (slots != KeySlots::None || self.needs_data(call.command))
                 && let Some(refusal) = shards.refusal()
             {
-                return Err(errors::not_serving(&refusal));
+                return Err(Failure::Shard(refusal));
             }
         }
         spec.check_in_cluster(args)?;
@@ -94,12 +93,12 @@ impl Dispatcher<'_> {
     }
 }
 
-fn redirect(shards: &Shards, slot: u16) -> Reply {
+fn redirect(shards: &Shards, slot: u16) -> Failure {
     let owner = shards.own.owner(slot).index();
     match (shards.refusal(), topology::contact(shards, owner)) {
         // After a conflict between groups, this node's shard map may be wrong.
-        (Some(conflict @ Refusal::Conflict(_)), _) => errors::not_serving(&conflict),
-        (_, Some(member)) => errors::moved(slot, &member),
-        (_, None) => errors::unknown_shard(owner),
+        (Some(conflict @ Refusal::Conflict(_)), _) => Failure::Shard(conflict),
+        (_, Some(member)) => Failure::Moved(slot, Box::new(member)),
+        (_, None) => errors::unknown_shard(owner).into(),
     }
 }

@@ -1,9 +1,9 @@
 //! The batching policy for one kind of request: reads or writes. It reads no clock.
 
+use core::time::Duration;
 use std::collections::VecDeque;
-use std::time::Duration;
 
-use tokio::time::Instant;
+use crate::event_loop::Time;
 
 /// The most requests in a batch. It keeps an event-loop iteration short enough for heartbeats.
 const BATCH_MAX: usize = 1024;
@@ -25,9 +25,9 @@ pub(super) fn smooth(average: &mut Duration, sample: Duration) {
 
 /// The latest batch.
 #[derive(Debug)]
-struct ReleasedBatch {
+struct ReleasedBatch<T> {
     number: u64,
-    released_at: Instant,
+    released_at: T,
     size: usize,
     unanswered: usize,
     /// Whether it has waited for all clients, so that no request should arrive while it runs.
@@ -36,31 +36,31 @@ struct ReleasedBatch {
 
 /// Held requests, and the measurements that decide when to release them.
 #[derive(Debug)]
-pub(super) struct Gate<T> {
+pub(super) struct Gate<R, T> {
     /// Each request with the number of its clients.
-    held: VecDeque<(T, usize)>,
+    held: VecDeque<(R, usize)>,
     clients: usize,
     /// When a client last arrived or was answered.
-    active_at: Instant,
+    active_at: T,
     /// Whether the held requests are due at once.
     is_urgent: bool,
     may_overlap: bool,
-    batch: ReleasedBatch,
+    batch: ReleasedBatch<T>,
     /// The average time from a batch's release to its first reply.
     pub(super) latency: Duration,
     /// The number and the release time of the batch that is being measured.
-    sample: Option<(u64, Instant)>,
+    sample: Option<(u64, T)>,
     /// The replies that no request has followed yet, and the end of the wait for those requests.
     missing: usize,
-    deadline: Instant,
+    deadline: T,
     /// Whether batches wait for clients. If not, the next attempt is at `retry_at`.
     is_waiting: bool,
-    retry_at: Instant,
+    retry_at: T,
     backoff: Duration,
 }
 
-impl<T> Gate<T> {
-    pub(super) fn new(now: Instant) -> Self {
+impl<R, T: Time> Gate<R, T> {
+    pub(super) fn new(now: T) -> Self {
         Self {
             held: VecDeque::new(),
             clients: 0,
@@ -85,7 +85,7 @@ impl<T> Gate<T> {
     }
 
     /// Creates a gate that lets many clients form two groups.
-    pub(super) fn overlapping(now: Instant) -> Self {
+    pub(super) fn overlapping(now: T) -> Self {
         Self { may_overlap: true, ..Self::new(now) }
     }
 
@@ -96,7 +96,7 @@ impl<T> Gate<T> {
             && self.clients * 3 >= (self.batch.unanswered + self.missing) * 2
     }
 
-    pub(super) fn push(&mut self, request: T, now: Instant) {
+    pub(super) fn push(&mut self, request: R, now: T) {
         if self.held.is_empty() && now > self.deadline {
             self.missing = 0;
         }
@@ -118,12 +118,12 @@ impl<T> Gate<T> {
         self.is_urgent = true;
     }
 
-    pub(super) fn last_mut(&mut self) -> Option<&mut T> {
+    pub(super) fn last_mut(&mut self) -> Option<&mut R> {
         self.held.back_mut().map(|(request, _)| request)
     }
 
     /// Counts one more client of the last request.
-    pub(super) fn add_client(&mut self, now: Instant) {
+    pub(super) fn add_client(&mut self, now: T) {
         self.held.back_mut().expect("a request is held").1 += 1;
         self.clients += 1;
         self.missing = self.missing.saturating_sub(1);
@@ -141,7 +141,7 @@ impl<T> Gate<T> {
 
     /// Returns when the held requests are due, if there are any. `spacing` is the least time
     /// between two batches that are in flight together.
-    pub(super) fn due_at(&self, spacing: Duration) -> Option<Instant> {
+    pub(super) fn due_at(&self, spacing: Duration) -> Option<T> {
         self.held.front()?;
         let ReleasedBatch { released_at, unanswered, .. } = self.batch;
         Some(match self.is_waiting {
@@ -154,7 +154,7 @@ impl<T> Gate<T> {
     }
 
     /// Starts a batch of the held requests. Yields each with its clients and the batch's number.
-    pub(super) fn release(&mut self, now: Instant) -> impl Iterator<Item = ((T, usize), u64)> {
+    pub(super) fn release(&mut self, now: T) -> impl Iterator<Item = ((R, usize), u64)> {
         let (mut count, mut size) = (0, 0);
         let has_waited = self.is_waiting && !self.has_group();
         while let Some((_, clients)) = self.held.get(count).filter(|_| size < BATCH_MAX) {
@@ -178,7 +178,7 @@ impl<T> Gate<T> {
         self.held.drain(..count).zip(std::iter::repeat(self.batch.number))
     }
 
-    pub(super) fn record_replies(&mut self, number: u64, clients: usize, now: Instant) {
+    pub(super) fn record_replies(&mut self, number: u64, clients: usize, now: T) {
         // Also drop the sample of an earlier batch: if that was rejected, no reply is recorded.
         if let Some((measured, since)) = self.sample.take_if(|(measured, _)| *measured <= number)
             && measured == number
@@ -198,13 +198,13 @@ impl<T> Gate<T> {
     }
 
     /// Removes all held requests.
-    pub(super) fn clear(&mut self) -> impl Iterator<Item = T> + use<T> {
+    pub(super) fn clear(&mut self) -> impl Iterator<Item = R> + use<R, T> {
         self.clients = 0;
         std::mem::take(&mut self.held).into_iter().map(|(request, _)| request)
     }
 
     /// Stops waiting for clients, for twice as long as after the last failed attempt.
-    fn back_off(&mut self, now: Instant) {
+    fn back_off(&mut self, now: T) {
         self.backoff = (self.backoff * 2).clamp(WAIT_MIN, BACKOFF_MAX);
         (self.is_waiting, self.batch.is_complete) = (false, false);
         (self.retry_at, self.missing) = (now + self.backoff, 0);
@@ -244,7 +244,7 @@ mod tests {
 
         /// Returns the sorted latencies of the second half of a run, in steps.
         fn run_for(&self, steps: u32) -> Vec<u32> {
-            let start = Instant::now();
+            let start = Duration::ZERO;
             let (mut gate, mut random) = (Gate::new(start), Random(1));
             let mut arrivals: BTreeMap<u32, Vec<Option<usize>>> = BTreeMap::new();
             // Staggered, so that the clients start in different batches.
@@ -314,7 +314,7 @@ mod tests {
     /// Each request arrives just after the reply to the previous batch, like a returning client.
     #[test]
     fn evenly_spaced_requests_are_not_held_for_each_other() {
-        let (start, interval) = (Instant::now(), STEP * 200);
+        let (start, interval) = (Duration::ZERO, STEP * 200);
         let (mut gate, mut held) = (Gate::new(start), 0);
         gate.latency = STEP * 190;
         for number in 0..1_000 {
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn only_many_clients_of_an_overlapping_gate_form_two_groups() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let (plain, overlapping) = (|| Gate::new(now), || Gate::overlapping(now));
         for (mut gate, clients, awaited) in
             [(plain(), 100, 100), (overlapping(), 10, 10), (overlapping(), 100, 40)]
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn a_batch_has_a_limit_and_a_lost_reply_a_timeout() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let mut gate = Gate::new(now);
         (0..=BATCH_MAX).for_each(|_| gate.push((), now));
         assert_eq!(gate.release(now).count(), BATCH_MAX);

@@ -1,6 +1,8 @@
 //! Reads that wait for an earlier write to their key.
 
-use raftkv_storage::keyspace::command::{self, Step, StepKind};
+use std::collections::VecDeque;
+
+use raftkv_storage::keyspace::command::{self, Position, Step, StepKind};
 
 use super::*;
 
@@ -20,47 +22,68 @@ fn parse(commands: &str) -> Batch {
     batch
 }
 
+#[derive(Debug)]
+struct Patient;
+
+impl Client for Patient {
+    type Time = Duration;
+
+    fn is_withdrawn(&self) -> bool {
+        false
+    }
+
+    fn is_closed(&self) -> bool {
+        false
+    }
+
+    fn place(&self, _: Position, _: Duration) {}
+
+    fn notify_blocked(&mut self) {}
+}
+
 /// A queue whose event loop answers reads at once, and writes when the test says so.
 struct Queue {
-    queue: GroupCommit,
-    now: Instant,
+    queue: GroupCommit<Patient>,
+    now: Duration,
     writes: VecDeque<BatchId>,
 }
 
 impl Queue {
     fn new() -> Self {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         Self { queue: GroupCommit::new(now), now, writes: VecDeque::new() }
     }
 
-    fn send(&self, client: u64, commands: &str) {
+    fn send(&mut self, client: u64, commands: &str) {
         self.send_batch(client, parse(commands));
     }
 
-    fn send_batch(&self, client: u64, mut batch: Batch) {
+    fn send_batch(&mut self, client: u64, mut batch: Batch) {
         batch.set_origin(client);
-        self.queue.push_batch(&mut batch, &Slot::default(), None, true, self.now);
+        self.queue.push_batch(&mut batch, (Patient, None), true, self.now);
     }
 
     /// Lets a [`STEP`] pass, and returns the number of read commands that have started.
     fn step(&mut self) -> usize {
         self.now += STEP;
-        let (mut due, mut reads) = (VecDeque::new(), 0);
-        self.queue.take_due(std::iter::empty(), &mut due, self.now);
-        for (request, id) in due {
-            let Request::Execute { batch, .. } = request else { panic!("only batches were sent") };
+        let (mut due, mut reads) = (Vec::new(), 0);
+        self.queue.take_due(&mut due, self.now);
+        for arrival in due {
+            let Arrival::Request(request) = arrival else { panic!("only batches were sent") };
+            let Some(Work::Batch(batch)) = request.work() else { panic!("it has no batch") };
+            let id = request.batch.unwrap();
             if batch.has_writes() {
                 self.writes.push_back(id);
             } else {
                 reads += batch.len();
-                self.queue.record_replies([id].into_iter(), self.now);
+                self.queue.record_replies(id, self.now);
             }
         }
         reads
     }
 
     fn answer_oldest_write(&mut self) {
-        self.queue.record_replies([self.writes.pop_front().unwrap()].into_iter(), self.now);
+        self.queue.record_replies(self.writes.pop_front().unwrap(), self.now);
     }
 }
 
@@ -118,7 +141,7 @@ fn reads_stop_waiting_while_a_write_is_overdue() {
     queue.send(1, "SET k 1");
     queue.send(2, "GET k");
     assert_eq!(queue.step(), 0);
-    assert_eq!(queue.queue.arm(queue.now), Some(deadline));
+    assert_eq!(queue.queue.due_at(queue.now), Some(deadline));
     assert_eq!(Vec::from_iter((0..9).map(|_| queue.step())), [0, 0, 0, 0, 0, 0, 0, 0, 1]);
     // The writes stay unanswered for five seconds.
     for _ in 0..500 {
@@ -126,7 +149,7 @@ fn reads_stop_waiting_while_a_write_is_overdue() {
         queue.send(2, "GET k");
         assert_eq!(queue.step(), 1);
     }
-    // Rejected writes are never answered, and must not end the waits for good.
+    // Writes that are never answered must not end the waits for good.
     (0..300).for_each(|_| assert_eq!(queue.step(), 0));
     queue.send(1, "SET k 3");
     queue.send(2, "GET k");
@@ -162,11 +185,9 @@ fn few_reads_wait_for_a_key_that_is_written_all_the_time() {
 }
 
 #[test]
-fn held_read_is_rejected_at_shutdown() {
-    let (queue, slot) = (Queue::new(), Slot::default());
+fn held_read_is_returned_at_shutdown() {
+    let mut queue = Queue::new();
     queue.send(1, "SET k 1");
-    queue.queue.push_batch(&mut parse("GET k"), &slot, None, true, queue.now);
-    queue.queue.close();
-    let outcome = slot.poll(&Context::from_waker(Waker::noop())).map(|(outcome, _)| outcome);
-    assert_eq!(outcome, Poll::Ready(Err(STOPPING)));
+    queue.send(2, "GET k");
+    assert_eq!(Vec::from_iter(queue.queue.take_all().map(|it| it.is_write)), [true, false]);
 }

@@ -12,13 +12,13 @@ use crate::state_machine::Outcome;
 
 /// The original positions of a batch's clients that have left, in the order of their withdrawal.
 #[derive(Debug, Default)]
-pub struct DepartedClients(Box<[u8]>);
+pub(super) struct DepartedClients(Box<[u8]>);
 
 impl DepartedClients {
     /// Records the clients for whose original position `has_left` is true. Returns what to withdraw
     /// if any of them is new.
     #[inline]
-    pub fn update(
+    pub(super) fn update(
         &mut self,
         clients: usize,
         has_left: impl Fn(usize) -> bool,
@@ -39,7 +39,7 @@ impl DepartedClients {
 }
 
 #[derive(Debug)]
-pub struct MergedOutcome<'a> {
+pub(super) struct MergedOutcome<'a> {
     outcome: Outcome,
     is_merged: bool,
     /// The clients whose commands were not in the batch that ran.
@@ -50,22 +50,11 @@ pub struct MergedOutcome<'a> {
 impl<'a> MergedOutcome<'a> {
     /// A batch with only one client is not merged, and that client gets all replies.
     #[inline]
-    pub fn new(outcome: Outcome, clients: usize) -> Self {
-        Self::split(outcome, clients, &[])
-    }
-
-    /// As [`MergedOutcome::new`], for a batch from which commands may have been withdrawn.
-    #[inline]
-    pub fn without(outcome: Outcome, clients: usize, departed: &'a DepartedClients) -> Self {
-        Self::split(outcome, clients, &departed.0)
-    }
-
-    #[inline]
-    fn split(mut outcome: Outcome, clients: usize, departed: &'a [u8]) -> Self {
+    pub(super) fn new(mut outcome: Outcome, clients: usize, departed: &'a DepartedClients) -> Self {
         let (is_merged, mut absent) = (clients > 1, &[][..]);
         if let Some(replies) = outcome.as_mut().ok().filter(|_| is_merged) {
             replies.reverse();
-            match clients.checked_sub(replies.len()).and_then(|count| departed.get(..count)) {
+            match clients.checked_sub(replies.len()).and_then(|count| departed.0.get(..count)) {
                 Some(removed) => absent = removed,
                 // The number of replies is wrong. They may come from a faulty peer, so do not
                 // panic.
@@ -77,7 +66,7 @@ impl<'a> MergedOutcome<'a> {
 
     /// Takes the next client's outcome. Call it once per client.
     #[inline]
-    pub fn take_next(&mut self) -> Outcome {
+    pub(super) fn take_next(&mut self) -> Outcome {
         let is_absent = self.absent.contains(&self.next_client);
         self.next_client += 1;
         match &mut self.outcome {
@@ -109,7 +98,7 @@ mod tests {
         assert_eq!(departed.update(4, |_| true), Some(Withdrawal::Whole));
         for ran in [&[0, 1, 2, 3][..], &[0, 1, 3], &[1]] {
             let replies = ran.iter().copied().map(Reply::Integer).collect();
-            let mut outcome = MergedOutcome::without(Ok(replies), 4, &departed);
+            let mut outcome = MergedOutcome::new(Ok(replies), 4, &departed);
             for client in 0..4 {
                 let own = ran.contains(&client).then(|| vec![Reply::Integer(client)]);
                 assert_eq!(outcome.take_next(), own.ok_or(WITHDRAWN), "{client} of {ran:?}");

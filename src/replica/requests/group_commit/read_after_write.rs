@@ -10,17 +10,18 @@
 //! - If its key is read and written all the time. See [`Contention`].
 //! - If the index of written keys has overflowed, which takes thousands of writes in flight.
 
+use core::time::Duration;
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use raftkv_storage::keyspace::command::Batch;
-use tokio::time::Instant;
+
+use crate::event_loop::Time;
 
 /// A batch is overdue after this many average write latencies, within these limits.
 const TIMEOUT_LATENCIES: u32 = 4;
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
-/// An overdue batch is dropped after this time, because no reply is recorded for a rejected write.
+/// An overdue batch is dropped after this time, so that reads wait for later writes again.
 const OVERDUE_MAX: Duration = Duration::from_secs(2);
 /// The size of the index of written keys, and of the table of contended keys.
 const BUCKETS: usize = 1024;
@@ -44,16 +45,16 @@ struct Written {
 /// Limits the waiting reads of a key that always has a write in flight. All its readers would
 /// otherwise run at the speed of the disk.
 #[derive(Clone, Copy, Debug)]
-struct Contention {
+struct Contention<T> {
     /// When a read last found a write in flight, and the batch of that write.
-    met_at: Instant,
+    met_at: T,
     batch: u64,
     reads_left: u32,
 }
 
-impl Contention {
+impl<T: Time> Contention<T> {
     /// Counts a read, and returns whether it may wait for `batch`.
-    fn admit(&mut self, batch: u64, now: Instant) -> bool {
+    fn admit(&mut self, batch: u64, now: T) -> bool {
         if self.batch == 0 || now > self.met_at + TIMEOUT_MIN {
             self.reads_left = BURST_READS;
         } else if batch > self.batch {
@@ -68,30 +69,30 @@ impl Contention {
 
 /// A batch of group commit with a write of a local client, until all its clients are answered.
 #[derive(Debug)]
-struct WriteBatch<T> {
+struct WriteBatch<R, T> {
     number: u64,
-    deadline: Instant,
+    deadline: T,
     /// Zero until the batch is released.
     unanswered: usize,
-    reads: Vec<T>,
+    reads: Vec<R>,
 }
 
 /// The keys of the unanswered writes, and the reads that wait for them. It reads no clock.
 #[derive(Debug)]
-pub(super) struct ReadAfterWrite<T> {
+pub(super) struct ReadAfterWrite<R, T> {
     /// In order of their numbers.
-    batches: VecDeque<WriteBatch<T>>,
+    batches: VecDeque<WriteBatch<R, T>>,
     /// Each bucket has its latest write first. Entries are never removed, only pushed out.
     written: Box<[[Written; BUCKET_KEYS]; BUCKETS]>,
     /// For each hash of a suffix, the last batch that writes such a key. With this filter, a read
     /// seldom needs to hash its whole key.
     last_by_suffix: Box<[u64; SUFFIXES]>,
-    contention: Box<[Contention; BUCKETS]>,
+    contention: Box<[Contention<T>; BUCKETS]>,
     held_reads: usize,
 }
 
-impl<T> ReadAfterWrite<T> {
-    pub(super) fn new(now: Instant) -> Self {
+impl<R, T: Time> ReadAfterWrite<R, T> {
+    pub(super) fn new(now: T) -> Self {
         Self {
             batches: VecDeque::new(),
             written: Box::new([[Written::default(); BUCKET_KEYS]; BUCKETS]),
@@ -104,13 +105,7 @@ impl<T> ReadAfterWrite<T> {
     /// Records the keys of a write that will be in the batch `number`. `latency` is the average
     /// time that a batch takes.
     #[inline]
-    pub(super) fn add_write(
-        &mut self,
-        write: &Batch,
-        number: u64,
-        latency: Duration,
-        now: Instant,
-    ) {
+    pub(super) fn add_write(&mut self, write: &Batch, number: u64, latency: Duration, now: T) {
         if self.batches.back().is_none_or(|last| last.number != number) {
             let deadline = now + (latency * TIMEOUT_LATENCIES).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
             self.batches.push_back(WriteBatch { number, deadline, unanswered: 0, reads: vec![] });
@@ -132,7 +127,7 @@ impl<T> ReadAfterWrite<T> {
 
     /// Returns the number of the batch for which a read must wait, if there is one.
     #[inline]
-    pub(super) fn find_conflict(&mut self, read: &Batch, now: Instant) -> Option<u64> {
+    pub(super) fn find_conflict(&mut self, read: &Batch, now: T) -> Option<u64> {
         let oldest = self.batches.front().filter(|oldest| now < oldest.deadline)?.number;
         let mut conflict = None;
         read.visit_read_keys(
@@ -157,7 +152,7 @@ impl<T> ReadAfterWrite<T> {
     }
 
     /// Holds a read for the batch that [`ReadAfterWrite::find_conflict`] has just returned.
-    pub(super) fn hold(&mut self, read: T, number: u64) {
+    pub(super) fn hold(&mut self, read: R, number: u64) {
         let position = self.position(number).expect("the batch is unanswered");
         self.batches[position].reads.push(read);
         self.held_reads += 1;
@@ -172,7 +167,7 @@ impl<T> ReadAfterWrite<T> {
 
     /// Records replies to writes. Returns the reads that have waited for the last of their batch.
     #[inline]
-    pub(super) fn record_replies(&mut self, number: u64, clients: usize) -> Option<Vec<T>> {
+    pub(super) fn record_replies(&mut self, number: u64, clients: usize) -> Option<Vec<R>> {
         let position = self.position(number)?;
         let unanswered = &mut self.batches[position].unanswered;
         *unanswered = unanswered.saturating_sub(clients);
@@ -185,26 +180,26 @@ impl<T> ReadAfterWrite<T> {
     }
 
     /// Makes the unanswered batches overdue at once.
-    pub(super) fn record_stall(&mut self, now: Instant) {
+    pub(super) fn record_stall(&mut self, now: T) {
         self.batches.iter_mut().for_each(|batch| batch.deadline = batch.deadline.min(now));
     }
 
     /// Returns when [`ReadAfterWrite::take_overdue`] has reads to return.
     #[inline]
-    pub(super) fn due_at(&self) -> Option<Instant> {
+    pub(super) fn due_at(&self) -> Option<T> {
         if self.held_reads > 0 { self.batches.front().map(|it| it.deadline) } else { None }
     }
 
     /// Returns all held reads if the oldest batch is overdue.
     #[inline]
-    pub(super) fn take_overdue(&mut self, now: Instant) -> Option<Vec<T>> {
+    pub(super) fn take_overdue(&mut self, now: T) -> Option<Vec<R>> {
         self.batches.front().filter(|oldest| oldest.deadline <= now)?;
         let reads = self.take_all();
         while self.batches.pop_front_if(|oldest| oldest.deadline + OVERDUE_MAX <= now).is_some() {}
         Some(reads)
     }
 
-    pub(super) fn take_all(&mut self) -> Vec<T> {
+    pub(super) fn take_all(&mut self) -> Vec<R> {
         if std::mem::take(&mut self.held_reads) == 0 {
             return Vec::new();
         }
