@@ -21,7 +21,7 @@ mod store;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
-use raftkv_replica::timeline::choice::{Kinship, supersedes};
+use raftkv_replica::timeline::choice::choose_history;
 use raftkv_storage::types::ClusterId;
 
 pub use backups::object::{
@@ -111,23 +111,22 @@ impl Archive {
     }
 
     /// Returns the catalog from which to restore a target. Among several clusters, that is the only
-    /// one that has the target, or else the newest, if it supersedes all others.
+    /// one that has the target, or else the one that supersedes all others.
     pub fn choose(&self, cluster: Option<ClusterId>, target: Target) -> Result<Catalog, Error> {
         let mut catalogs = self.catalogs(cluster)?;
-        let (newest, older) = catalogs.split_last().expect("there is at least one catalog");
-        let replaces = |one: &Catalog, other: &Catalog| {
-            let roster = one.bases().last().and_then(|base| one.folder().roster(*base));
-            roster.is_some_and(|it| it.replaced().any(|cluster| cluster == other.folder().id))
+        let replaced = |catalog: &Catalog| {
+            let roster = catalog.bases().last().and_then(|base| catalog.folder().roster(*base));
+            Vec::from_iter(roster.iter().flat_map(|roster| roster.replaced()))
         };
-        let is_successor = older.iter().all(|it| {
-            let kinship = Kinship::between(newest, it, replaces);
-            supersedes(newest.lifetime_ms(), it.lifetime_ms(), kinship)
-        });
+        let successor = || {
+            let history = |it: &Catalog| (it.folder().id, it.lifetime_ms(), replaced(it));
+            choose_history(&Vec::from_iter(catalogs.iter().map(history)))
+        };
         let having: Vec<_> =
             (0..catalogs.len()).filter(|at| catalogs[*at].plan(target).is_ok()).collect();
         let chosen = match (target, &having[..]) {
-            _ if older.is_empty() => Some(0),
-            (Target::End, _) => is_successor.then_some(older.len()),
+            _ if catalogs.len() == 1 => Some(0),
+            (Target::End, _) => successor(),
             (_, [only]) => Some(*only),
             _ => None,
         };

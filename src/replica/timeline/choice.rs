@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use raftkv_storage::types::EntryId;
+use raftkv_storage::types::{ClusterId, EntryId};
 
 /// A node of the deployment that has answered a command.
 #[derive(Clone, Copy, Debug)]
@@ -53,35 +53,20 @@ pub fn choose_node(nodes: &[Asked], site_size: usize) -> Result<(usize, Vec<usiz
 /// The times of the first and the last entry that a cluster has archived.
 pub type Lifetime = (u64, u64);
 
-/// Returns whether an archive's `newest` cluster is surely wanted rather than an `older` one. If a
-/// parent has written since its replacement last did, the replacement may have been given up. The
-/// parent may be either of the two, because it need not have archived before it was replaced.
+/// A cluster in an archive, with the clusters that it has replaced.
+pub type History = (ClusterId, Lifetime, Vec<ClusterId>);
+
+/// Returns the position of the cluster that is surely wanted rather than any other.
 #[must_use]
-pub fn supersedes(newest: Lifetime, older: Lifetime, kinship: Kinship) -> bool {
-    match kinship {
-        Kinship::Replaces => older.1 <= newest.1,
-        Kinship::IsReplaced => false,
-        Kinship::Unrelated => older.1 < newest.0,
-    }
+pub fn choose_history(all: &[History]) -> Option<usize> {
+    all.iter().position(|one| all.iter().all(|other| one.0 == other.0 || supersedes(one, other)))
 }
 
-/// The relation of one cluster to another.
-#[derive(Clone, Copy, Debug)]
-pub enum Kinship {
-    Replaces,
-    IsReplaced,
-    Unrelated,
-}
-
-impl Kinship {
-    /// `replaces` tells whether its first argument has fenced its second.
-    pub fn between<T: Copy>(one: T, other: T, replaces: impl Fn(T, T) -> bool) -> Self {
-        if replaces(one, other) {
-            Self::Replaces
-        } else if replaces(other, one) {
-            Self::IsReplaced
-        } else {
-            Self::Unrelated
-        }
+/// If a parent has written since its replacement last did, the replacement may have been given up.
+/// The parent's archive may also begin later, because it need not have archived before.
+fn supersedes((id, lifetime, replaced): &History, (other, older, by_other): &History) -> bool {
+    match replaced.contains(other) {
+        true => older.1 <= lifetime.1,
+        false => older.1 < lifetime.0 && !by_other.contains(id),
     }
 }

@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use raftkv_replica::timeline::choice::{Kinship, Lifetime, supersedes};
+use raftkv_replica::timeline::choice::{Lifetime, choose_history};
 use raftkv_replica::timeline::startup::{Decision, Facts, Flags, Via, decide};
 use raftkv_replica::timeline::{
     Event, Guard, Move, Peer, Start, State, Stored, VersionFloor, View,
@@ -506,14 +506,12 @@ impl World {
                 None => self.archive.push((id, (now, now), Rc::clone(&self.nodes[at].log))),
             }
         }
-        let (last @ (newest, lifetime, _), older) = self.archive.split_last().unwrap();
-        let is_chosen = older.iter().all(|it| {
-            let kinship = Kinship::between(last, it, |(.., log), (id, ..)| {
-                log.roster.fenced.iter().any(|it| it.0 == *id)
-            });
-            supersedes(*lifetime, it.1, kinship)
-        });
-        require!(!is_chosen || lifetime.1 == now, "restore", "the archive gives {newest}");
+        let histories = Vec::from_iter(self.archive.iter().map(|(id, lifetime, log)| {
+            (*id, *lifetime, Vec::from_iter(log.roster.fenced.iter().map(|it| it.0)))
+        }));
+        if let Some((id, (_, end), _)) = choose_history(&histories).map(|at| &histories[at]) {
+            require!(*end == now, "restore", "the archive gives {id}");
+        }
         Ok(true)
     }
 }
