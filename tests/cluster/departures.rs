@@ -68,6 +68,8 @@ fn write_that_waits_for_a_leader_is_dropped_when_its_client_leaves() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);
     let at = cluster.follower();
     let (mut gone, mut stayer) = (connect_all(&cluster.nodes[at]), cluster.nodes[at].resp());
+    // With a longer log, the restarted node must lead, and first waits for the dead one.
+    cluster.assert_converged();
     (1..3).for_each(|other| cluster.nodes[(at + other) % 3].kill());
     wait_until("the loss of the leader", || stayer.info("ready") == 0);
     send_all(&mut gone);
