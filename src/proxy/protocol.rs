@@ -8,7 +8,6 @@
 //! value, so neither a script nor a stored value can imitate one.
 
 use std::fmt::Write as _;
-use std::str::FromStr;
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::dedup::DedupId;
@@ -51,11 +50,11 @@ impl Greeting {
     /// Returns `None` for any other line, and for an unknown version.
     #[must_use]
     pub fn parse(line: &[u8]) -> Option<Self> {
-        let mut words = Words::of(line)?;
-        (words.text()? == GREETING && words.number::<u32>()? == VERSION).then_some(())?;
+        let mut words = Words(line);
+        (words.text()? == GREETING.as_bytes() && words.number::<u32>()? == VERSION).then_some(())?;
         let cluster = match words.text()? {
-            "-" => None,
-            digits => Some(ClusterId(u128::from_str_radix(digits, 16).ok()?)),
+            b"-" => None,
+            digits => Some(ClusterId(u128::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?)),
         };
         let (is_remote, shows_cluster) = (words.flag()?, words.flag()?);
         Some(Self { cluster, is_remote, shows_cluster, resends_read: words.flag() == Some(true) })
@@ -139,17 +138,17 @@ impl Header {
     /// Returns `None` for a malformed line. Further words are ignored.
     #[must_use]
     pub fn parse(line: &[u8]) -> Option<Self> {
-        let mut words = Words::of(line)?;
+        let mut words = Words(line);
         let name = words.text()?;
-        if name == "PROBE" {
+        if name == b"PROBE" {
             return Some(Self::Probe);
         }
         let commands = words.number()?;
         match name {
-            "RESTORE" => Some(Self::Restore { commands, from: words.position() }),
+            b"RESTORE" => Some(Self::Restore { commands, from: words.position() }),
             _ if commands > COMMANDS_MAX => None,
-            "RUN" => Some(Self::Run { commands, waited_ms: words.number()?, id: words.id() }),
-            "SETTLE" => Some(Self::Settle { commands, id: words.id()? }),
+            b"RUN" => Some(Self::Run { commands, waited_ms: words.number()?, id: words.id() }),
+            b"SETTLE" => Some(Self::Settle { commands, id: words.id()? }),
             _ => None,
         }
     }
@@ -280,10 +279,10 @@ impl Notice {
             return if input.len() < LINE_BYTES_MAX { Ok(None) } else { Err(Malformed) };
         };
         let (line, rest) = input.split_at(end + 1);
-        let mut words = Words::of(line).ok_or(Malformed)?;
+        let mut words = Words(line);
         let name = words.text().ok_or(Malformed)?;
         let length = match name {
-            "@report" | "@state" | "@pinned" => {
+            b"@report" | b"@state" | b"@pinned" => {
                 words.number().filter(|it| *it <= PAYLOAD_BYTES_MAX).ok_or(Malformed)?
             }
             _ => 0,
@@ -293,24 +292,24 @@ impl Notice {
         Ok(Some((notice, line.len() + length)))
     }
 
-    fn of_words(name: &str, mut words: Words<'_>, payload: &[u8]) -> Option<Self> {
+    fn of_words(name: &[u8], mut words: Words<'_>, payload: &[u8]) -> Option<Self> {
         Some(match name {
-            "@end" => Self::End(words.number()?),
-            "@ready" => Self::Ready,
-            "@report" => Self::Report(serde_json::from_slice(payload).ok()?),
-            "@state" => Self::State(SessionState {
+            b"@end" => Self::End(words.number()?),
+            b"@ready" => Self::Ready,
+            b"@report" => Self::Report(serde_json::from_slice(payload).ok()?),
+            b"@state" => Self::State(SessionState {
                 flags: words.number()?,
                 subscriptions: words.number()?,
                 checksum: words.number()?,
                 commands: words.number()?,
                 script: payload.to_vec(),
             }),
-            "@pinned" => Self::Pinned(payload.to_vec()),
-            "@message" => Self::Message(words.position()?),
-            "@position" => Self::Position(words.position()?),
-            "@raw" => Self::Raw,
-            "@gap" => Self::Gap,
-            "@close" => Self::Close,
+            b"@pinned" => Self::Pinned(payload.to_vec()),
+            b"@message" => Self::Message(words.position()?),
+            b"@position" => Self::Position(words.position()?),
+            b"@raw" => Self::Raw,
+            b"@gap" => Self::Gap,
+            b"@close" => Self::Close,
             _ => return None,
         })
     }
@@ -336,19 +335,24 @@ fn put_line(output: &mut BytesMut, name: &str, numbers: &[u64]) {
 }
 
 /// The remaining words of a line.
-struct Words<'a>(std::str::SplitAsciiWhitespace<'a>);
+struct Words<'a>(&'a [u8]);
 
 impl<'a> Words<'a> {
-    fn of(line: &'a [u8]) -> Option<Self> {
-        Some(Self(str::from_utf8(line).ok()?.split_ascii_whitespace()))
+    fn text(&mut self) -> Option<&'a [u8]> {
+        let rest = self.0.trim_ascii_start();
+        let length = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
+        self.0 = &rest[length..];
+        (length > 0).then_some(&rest[..length])
     }
 
-    fn text(&mut self) -> Option<&'a str> {
-        self.0.next()
-    }
-
-    fn number<T: FromStr>(&mut self) -> Option<T> {
-        self.text()?.parse().ok()
+    fn number<T: TryFrom<u64>>(&mut self) -> Option<T> {
+        let (mut rest, mut number) = (self.0.trim_ascii_start(), None);
+        while let [digit @ b'0'..=b'9', after @ ..] = rest {
+            let tens = number.unwrap_or(0_u64).checked_mul(10)?;
+            (number, rest) = (Some(tens.checked_add(u64::from(digit - b'0'))?), after);
+        }
+        self.0 = rest;
+        number.filter(|_| rest.first().is_none_or(u8::is_ascii_whitespace))?.try_into().ok()
     }
 
     fn flag(&mut self) -> Option<bool> {

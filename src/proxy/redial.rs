@@ -75,7 +75,7 @@ impl Redial {
     }
 
     /// Takes a new route. Returns whether the client may keep its stream. If not, the caller must
-    /// close that stream, which counts as reported.
+    /// close that stream, and must not call [`Redial::note_closed`] for it.
     pub fn follow(
         &mut self,
         conversation: &mut Conversation,

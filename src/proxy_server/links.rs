@@ -75,7 +75,7 @@ async fn open_link(shared: &Shared, node: &Address) -> io::Result<Running> {
         }
         let carried = link.clone();
         let mut carry =
-            Box::pin(async move { carried.run(socket.split(), pending(), |_, _| ()).await });
+            Box::pin(async move { carried.run(socket.split(), pending(), || (), |_, _| ()).await });
         poll_fn(|context| match carry.as_mut().poll(context) {
             Poll::Pending if link.is_proven() => Poll::Ready(Ok(())),
             polled => polled,

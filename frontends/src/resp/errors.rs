@@ -36,6 +36,8 @@ pub(super) const AFTER_PANIC: &[u8] =
 pub(crate) enum Failure {
     /// The error of the store, and the slot for a redirect.
     Store(Error, u16),
+    /// The error of a command for this node alone, such as SAVE. No other node may run it instead.
+    Local(Error),
     /// This node does not serve its shard.
     Shard(Refusal),
     /// Another shard or deployment has the command's slot, and this member serves it.
@@ -51,7 +53,7 @@ impl Failure {
     /// slot never moves back, so no later command can overtake one that is redirected for it.
     pub(crate) fn refusal(&self) -> Option<Error> {
         match self {
-            Self::Store(error, _) => Some(error.clone()),
+            Self::Store(error, _) | Self::Local(error) => Some(error.clone()),
             Self::Shard(Refusal::Conflict(_)) => Some(Error::NoLeader),
             Self::Shard(Refusal::Waiting(_)) | Self::Locked => {
                 Some(Error::Unavailable(Unavailable::Loading))
@@ -71,6 +73,7 @@ impl Failure {
     pub(crate) fn into_reply(self, cluster: &Cluster) -> Reply {
         match self {
             Self::Store(error, slot) => reply(&error, cluster, slot),
+            Self::Local(error) => reply(&error, cluster, NO_KEY_SLOT),
             Self::Shard(refusal) => not_serving(&refusal),
             Self::Moved(slot, member) => moved(slot, &member),
             Self::Locked => Reply::error(LOADING_USERS),

@@ -85,6 +85,7 @@ impl SharedLink {
 
     /// Moves the link's bytes, and passes each stream that a proxy opens to `accept`. After `stop`,
     /// it returns once no stream is left. The link fails when this future ends or is dropped.
+    /// `on_pause` is called at each tick while the link [is paused](Link::is_paused).
     ///
     /// # Errors
     ///
@@ -93,6 +94,7 @@ impl SharedLink {
         &self,
         (mut reader, mut writer): Halves,
         stop: impl Future<Output = ()>,
+        on_pause: impl Fn(),
         mut accept: impl FnMut(Halves, SocketAddr),
     ) -> io::Result<()> {
         let (_guard, mut stop, mut is_stopping) = (FailOnDrop(self), pin!(stop), false);
@@ -106,6 +108,8 @@ impl SharedLink {
             while ticks.poll_tick(context).is_ready() {
                 if !link.tick() {
                     return Poll::Ready(Err(ErrorKind::TimedOut.into()));
+                } else if link.is_paused() {
+                    on_pause();
                 }
             }
             let was_full = !link.wants_input();

@@ -139,7 +139,9 @@ impl Server {
         stop: impl Future<Output = ()>,
     ) -> io::Result<()> {
         let mut streams = JoinSet::new();
-        let carried = link.run(halves, stop, |stream, client| {
+        // A paused proxy cannot report a worker that has left. It resumes the others' streams.
+        let end_blocked = || self.shared.clients.kill_blocked_behind(proxy);
+        let carried = link.run(halves, stop, end_blocked, |stream, client| {
             while streams.try_join_next().is_some() {}
             let Ok(place) = Arc::clone(&self.free_places).try_acquire_owned() else {
                 return self.shared.stats.connections_rejected.add(1);
@@ -382,7 +384,7 @@ async fn accept(
     let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
     let (link, timeout) = (SharedLink::new(Side::Node), Duration::from_millis(TCP_TIMEOUT_MS));
     // A proxy that is paused or short of CPU keeps its clients, as their own connections would.
-    if platform::process().set_tcp_user_timeout(socket, timeout).is_ok() {
+    if platform::process().set_tcp_user_timeout(socket, timeout)? {
         link.tolerate_pauses();
     }
     let stop = async move { _ = stopped.changed().await };

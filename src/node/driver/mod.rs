@@ -239,7 +239,7 @@ impl Driver {
             (self.now, self.wall_ms, self.now_us) = (now, clock::wall_ms(), clock::now_us());
             self.replica.handle(Input::Clocks(self.wall_ms, self.now_us));
             self.iterate(&mut events, pause)?;
-            if is_holding && !self.transfer.is_active() {
+            if (is_holding || !events.controls.is_empty()) && !self.transfer.is_active() {
                 inbox.mark(EventSource::Controls);
             }
         }

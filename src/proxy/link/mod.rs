@@ -13,20 +13,24 @@
 //! - A large write waits while the link has much unsent output, and a small one only when it has
 //!   far more. Waiting streams take turns.
 
+mod streams;
+
 use core::net::SocketAddr;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 
 use bytes::{Buf, BufMut, BytesMut};
 
 use crate::protocol::Malformed;
 use crate::queue::shrink;
+use streams::Streams;
 
 /// The interval of [`Link::tick`], and the number of ticks without input after which a link fails.
 pub const TICK_MS: u64 = 500;
 const SILENT_TICKS_MAX: u32 = 8;
-/// The same time as a limit for TCP, and the ticks after [`Link::tolerate_pauses`].
+/// The time for which TCP waits for an acknowledgement before it ends a link.
 pub const TCP_TIMEOUT_MS: u64 = TICK_MS * SILENT_TICKS_MAX as u64;
+/// The number of ticks without input after which a link fails despite [`Link::tolerate_pauses`].
 const PAUSED_TICKS_MAX: u32 = 60;
 
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
@@ -124,7 +128,7 @@ pub struct Link {
     pub opened: Vec<(StreamId, SocketAddr)>,
     side: Side,
     window_min: usize,
-    streams: BTreeMap<StreamId, Stream>,
+    streams: Streams<Stream>,
     last_id: StreamId,
     /// The start of an incomplete frame, other than the payload of a DATA frame.
     partial: BytesMut,
@@ -159,7 +163,7 @@ impl Link {
             opened: Vec::new(),
             side,
             window_min,
-            streams: BTreeMap::new(),
+            streams: Streams::new(),
             last_id: 0,
             partial: BytesMut::new(),
             arriving: (0, 0),
@@ -185,7 +189,7 @@ impl Link {
 
     #[must_use]
     pub fn has_streams(&self) -> bool {
-        !self.streams.is_empty()
+        self.streams.len() > 0
     }
 
     /// Returns whether the caller should read the socket. Frames can cause output without credit.
@@ -299,6 +303,12 @@ impl Link {
         self.silent_ticks_max = PAUSED_TICKS_MAX;
     }
 
+    /// Returns whether the link lasts only because of [`Link::tolerate_pauses`].
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.silent_ticks > SILENT_TICKS_MAX
+    }
+
     /// Sends a heartbeat, and returns false if the other end has been silent for too long. Time is
     /// counted in ticks, so a pause of this process is not taken for silence.
     pub fn tick(&mut self) -> bool {
@@ -333,7 +343,7 @@ impl Link {
         }
         // A number is used again only after four billion streams.
         self.last_id = self.last_id.wrapping_add(1);
-        while self.streams.contains_key(&self.last_id) {
+        while self.streams.get_mut(&self.last_id).is_some() {
             self.last_id = self.last_id.wrapping_add(1);
         }
         self.streams.insert(self.last_id, Stream::new(self.window_min));
@@ -397,7 +407,7 @@ impl Link {
 
     /// Tells the other end that this one will write nothing more on a stream.
     pub fn end(&mut self, id: StreamId) {
-        if !self.streams[&id].is_closed {
+        if self.streams.get_mut(&id).is_some_and(|stream| !stream.is_closed) {
             put_frame(&mut self.output, id, END, &[]);
         }
     }

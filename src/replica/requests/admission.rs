@@ -59,7 +59,7 @@ impl<T: Time> Admission<T> {
     }
 
     /// Restarts the overload timeout if there is capacity, and tells the replica whether the disk
-    /// takes writes. Its tick is told of a hang.
+    /// takes writes. The replica learns of a hung disk from [`Input::Tick`] instead.
     pub(super) fn observe<C: Client<Time = T>>(&mut self, host: &mut impl Host<C>) {
         let (capacity, of_disk, now) = (host.capacity(), host.disk_capacity(), host.now());
         if matches!(capacity, Capacity::Available) {

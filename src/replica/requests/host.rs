@@ -41,8 +41,9 @@ impl Capacity {
 pub enum Event<'a, C: Client> {
     /// The request is about to be passed to the replica, under this ID.
     Submitted(RequestId, &'a Request<C>),
-    /// The replica is about to be told to cancel a request.
-    Cancelled,
+    /// The replica has been told to cancel a request, or the router that an attempt has ended. They
+    /// act on that in the next iteration.
+    FollowUp,
     /// A request has begun to wait for working memory.
     AwaitsMemory,
     /// A write has begun to wait, because of this capacity or of earlier writes.

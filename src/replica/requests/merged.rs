@@ -65,7 +65,7 @@ impl<'a> MergedOutcome<'a> {
     }
 
     /// Takes the next client's outcome. Call it once per client.
-    #[inline]
+    #[inline(always)]
     pub(super) fn take_next(&mut self) -> Outcome {
         let is_absent = self.absent.contains(&self.next_client);
         self.next_client += 1;

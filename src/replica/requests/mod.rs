@@ -214,7 +214,10 @@ impl<C: Client> Requests<C> {
             cancelled.into_iter().for_each(|ticket| self.cancel(ticket, host));
         }
     }
+}
 
+/// The host's access to the table.
+impl<C: Client> Requests<C> {
     /// Registers an operator's request, and returns the ID under which to pass it to the replica.
     pub fn register(&mut self, client: C, now: C::Time) -> RequestId {
         let (id, stage) = (self.next_id(), Stage::Submitted { on_leader: false });
@@ -279,7 +282,7 @@ impl<C: Client> Requests<C> {
         Some(attempt)
     }
 
-    /// Ends what a request does on this node. The router decides whether an attempt is the last.
+    /// Answers a request, or passes an attempt's outcome to the router, which may retry it.
     fn end(
         &mut self,
         id: RequestId,
@@ -289,6 +292,7 @@ impl<C: Client> Requests<C> {
     ) {
         let Some(job) = request.job.take() else { return host.reply(request, outcome) };
         self.router.complete(*job, outcome, host.replica());
+        host.observe(Event::FollowUp);
         if request.is_routed {
             request.work = None;
             self.table.insert(id, request, Stage::Routed, host.now());
@@ -361,7 +365,7 @@ impl<C: Client> Requests<C> {
                 false => self.router.cancel(id),
             },
             _ => {
-                host.observe(Event::Cancelled);
+                host.observe(Event::FollowUp);
                 host.replica().handle(Input::Unblock(id));
             }
         }

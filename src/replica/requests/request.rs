@@ -95,7 +95,7 @@ pub struct Request<C: Client> {
     /// Whether the router decides the clients' outcome.
     pub(super) is_routed: bool,
     pub(super) is_write: bool,
-    /// The size of a batch. Only batches time out here.
+    /// The size of a batch. `None` marks a blocking command or an operator's request.
     pub(super) bytes: Option<usize>,
     /// Present for a blocking command.
     pub(super) ticket: Option<Box<Ticket>>,

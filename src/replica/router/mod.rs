@@ -262,7 +262,7 @@ impl Router {
     }
 }
 
-/// The clients of this node. Request IDs must increase in order of arrival.
+/// The clients of this node. A request's ID must exceed that of its client's previous request.
 impl Router {
     /// Routes a request. Returns its first attempt, if the caller must run that on this node now.
     /// No deadline runs while a command is blocked on a leader. The caller limits the bytes of

@@ -91,9 +91,13 @@ pub trait Process {
     fn disable_huge_pages(&self) {}
 
     /// Makes a TCP connection fail if its data stays unacknowledged for this long, if the platform
-    /// can. Otherwise that takes many minutes.
-    fn set_tcp_user_timeout(&self, _socket: BorrowedFd<'_>, _timeout: Duration) -> io::Result<()> {
-        Ok(())
+    /// can. Otherwise that takes many minutes, and the result is false.
+    fn set_tcp_user_timeout(
+        &self,
+        _socket: BorrowedFd<'_>,
+        _timeout: Duration,
+    ) -> io::Result<bool> {
+        Ok(false)
     }
 
     /// Keeps the C library to one malloc arena, if it has that setting.

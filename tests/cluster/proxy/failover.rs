@@ -144,16 +144,24 @@ fn sigterm_finishes_the_requests_in_flight() {
 
 /// A monitor cannot move, so it shows whether the node has kept the link.
 #[test]
-fn proxy_that_was_paused_for_longer_than_a_lost_path_may_last_keeps_its_streams() {
+fn paused_proxy_keeps_its_clients_and_gets_no_job_for_a_worker_that_has_left() {
     let cluster = Cluster::ready(1, &[]);
-    let proxy = cluster.proxy(&[]);
-    let [mut monitor, mut client] = [(); 2].map(|()| proxy.resp());
-    check(&mut client, "PING -> PONG");
+    let (proxy, node) = (cluster.proxy(&[]), &cluster.nodes[0]);
+    let [mut monitor, mut gone, mut worker] = [(); 3].map(|()| proxy.resp());
+    gone.send_line("BLPOP jobs 0");
+    node.wait_for_blocked_clients(1);
+    worker.send_line("BLPOP jobs 0");
+    node.wait_for_blocked_clients(2);
     check(&mut monitor, "MONITOR -> OK");
     proxy.signal(Signal::STOP);
-    std::thread::sleep(Duration::from_millis(5_500));
+    drop(gone);
+    node.wait_for_blocked_clients(0);
+    assert_eq!(node.say("RPUSH jobs job"), "1");
     proxy.signal(Signal::CONT);
-    check(&mut client, "SET after pause -> OK");
-    assert!(receive(&mut monitor).contains("after"));
-    assert_eq!(proxy.metric("resumed_total"), 0);
+    assert_eq!(receive(&mut worker), "[jobs job]");
+    wait_until("the monitor to show the push", || {
+        let line = receive(&mut monitor);
+        assert_ne!(line, "closed");
+        line.contains("RPUSH")
+    });
 }

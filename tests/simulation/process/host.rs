@@ -130,7 +130,7 @@ impl Host<Caller> for ProcessHost<'_> {
             Event::Submitted(id, request) => Effect::Submitted(id, Submitted::of(request)),
             Event::Postponed(_) => Effect::Postponed,
             Event::Refused(reason) => Effect::Refused(reason),
-            Event::Cancelled | Event::AwaitsMemory | Event::LongPause(_) => return,
+            Event::FollowUp | Event::AwaitsMemory | Event::LongPause(_) => return,
         });
     }
 }

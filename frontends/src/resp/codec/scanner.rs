@@ -293,6 +293,15 @@ impl Scanner {
 
     /// Reads `*<count>\r\n`.
     fn count(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        let Limits { args, request_bytes, inline_bytes, .. } = self.limits;
+        // The fast path, as for short arguments.
+        if let [_, digit @ b'1'..=b'9', b'\r', b'\n', ..] = *bytes
+            && usize::from(digit - b'0') <= args
+            && request_bytes.min(inline_bytes) >= 4
+        {
+            (self.position, self.searched) = (4, 0);
+            return Ok(Some(usize::from(digit - b'0')));
+        }
         let Some(end) = self.line(bytes, ProtocolError::CountTooBig)? else { return Ok(None) };
         let count = bytes.get(1..end).and_then(integer).ok_or(ProtocolError::InvalidCount)?;
         let count = usize::try_from(count.max(0)).map_err(|_| ProtocolError::InvalidCount)?;

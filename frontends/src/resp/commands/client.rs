@@ -11,7 +11,7 @@ use super::client_filter::Filter;
 use super::help::help;
 use super::outcome::Outcome;
 use crate::resp::codec::scanner;
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::session::{ReplyMode, Session};
 use crate::resp::shared::ServerState;
 use crate::resp::shared::rediscovery::is_down_for;
@@ -47,7 +47,7 @@ pub(in crate::resp) fn run(
         },
         // Libraries send it when they connect, and back off only if that fails.
         "setinfo" if is_down_for(client, &shared.backend) => {
-            errors::reply(&Error::NoLeader, &shared.backend.cluster(), errors::NO_KEY_SLOT)
+            return Outcome::Failed(Failure::Local(Error::NoLeader));
         }
         "setinfo" => set_info(client, args[0], args[1]),
         "reply" => return reply(session, args[0]),

@@ -64,7 +64,7 @@ pub(super) async fn run(
         // A loading node knows neither the leader nor the live members. Clients then ask another
         // node.
         "slots" | "nodes" | "shards" | "replicas" | "slaves" if cluster.loading => {
-            errors::reply(&Error::Unavailable(Unavailable::Loading), &cluster, errors::NO_KEY_SLOT)
+            return Err(Failure::Local(Error::Unavailable(Unavailable::Loading)));
         }
         "slots" | "nodes" | "shards" | "replicas" | "slaves" => {
             describe(shared, &topology, subcommand, args).await?

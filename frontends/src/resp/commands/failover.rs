@@ -101,7 +101,8 @@ pub(super) async fn to_this_node(
 }
 
 async fn transfer(shared: &ServerState, to: Option<NodeId>) -> Result<Reply, Failure> {
-    match shared.backend.admin.change_members(MemberRequest::TransferLeader(to)).await? {
+    let outcome = shared.backend.admin.change_members(MemberRequest::TransferLeader(to)).await;
+    match outcome.map_err(Failure::Local)? {
         refusal @ Reply::Error(_) => Ok(refusal),
         _ => Ok(Reply::Ok),
     }

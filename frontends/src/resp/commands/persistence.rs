@@ -3,27 +3,26 @@
 //! Acknowledged writes are already durable in the log, so a snapshot only shortens the next start.
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::outcome::Error;
 use tracing::info;
 
 use super::outcome::{Outcome, integer};
-use crate::resp::errors;
+use crate::resp::errors::{self, Failure};
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 
-pub(super) async fn save(shared: &ServerState) -> Result<Reply, Error> {
-    shared.backend.admin.save().await
+pub(super) async fn save(shared: &ServerState) -> Result<Reply, Failure> {
+    shared.backend.admin.save().await.map_err(Failure::Local)
 }
 
 /// `BGSAVE [SCHEDULE]`. A snapshot is always queued behind the one in progress.
 pub(super) async fn save_in_background(
     shared: &ServerState,
     args: &[&[u8]],
-) -> Result<Reply, Error> {
+) -> Result<Reply, Failure> {
     if args.len() > 1 || !args.iter().all(|option| option.eq_ignore_ascii_case(b"schedule")) {
         return Ok(errors::syntax());
     }
-    shared.backend.admin.save_in_background().await
+    shared.backend.admin.save_in_background().await.map_err(Failure::Local)
 }
 
 pub(super) fn last_save(shared: &ServerState) -> Reply {

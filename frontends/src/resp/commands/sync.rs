@@ -86,7 +86,8 @@ pub(super) async fn sync(
     session.login.audit("export");
     // The mark ends the transfer. It is random, so that no value can contain it.
     let mark = reads_to_mark.then(|| random_hex(MARK_BYTES).map(Bytes::from)).transpose()?;
-    let started = shared.backend.admin.export(options, !reads_to_mark).await?;
+    let started =
+        shared.backend.admin.export(options, !reads_to_mark).await.map_err(Failure::Local)?;
     // The export has everything that the node has applied, so check against those users too.
     session.refresh_login(shared, client);
     authorize(session, shared, client, spec)?;

@@ -179,8 +179,8 @@ impl<'a> Connection<'a> {
         Ok(Flow::Malformed)
     }
 
-    /// Serves requests, and returns how the connection is to be closed. This is the path of a SET,
-    /// on a client's own connection and on the stream of a proxy.
+    /// Serves requests, and returns how the connection is to be closed. Every command passes this
+    /// loop, on a client's own connection and on the stream of a proxy.
     async fn serve(&mut self) -> io::Result<Flow> {
         let mut flow = Flow::Continue;
         while flow == Flow::Continue {
@@ -287,6 +287,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Dispatches all complete requests and starts their batch, as far as that needs no wait.
+    #[inline(always)]
     fn try_start(&mut self) -> bool {
         if self.context.client.is_proxied() {
             return self.try_start_proxied();

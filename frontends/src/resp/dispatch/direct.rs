@@ -150,7 +150,9 @@ impl Runner<'_> {
         let Reply::Error(text) = reply else { return None };
         let backend = &self.context.shared.backend;
         match failure {
-            Some(Failure::Store(error, _)) => return Some(Halt::Store(error)),
+            Some(Failure::Store(error, _) | Failure::Local(error)) => {
+                return Some(Halt::Store(error));
+            }
             Some(Failure::Shard(_) | Failure::Locked) => return Some(Halt::Refused(reply.clone())),
             // A redirect to another shard fails only this command, not the rest of the request.
             Some(Failure::Moved(..)) if backend.services.shards.is_none() => {

@@ -175,8 +175,8 @@ impl<'a> Executor<'a> {
         &mut self.doubts
     }
 
-    /// Returns the first obstacle to a request, behind those that it has `passed`. Every request to
-    /// the store is checked by this list.
+    /// Returns the first obstacle to a request after the last one that it has `passed`. Every
+    /// request to the store is checked by this list.
     #[inline(always)]
     fn obstacle(
         &self,

@@ -61,7 +61,7 @@ use runtimes::Runtimes;
 use stats::Stats;
 use tracking::Tracking;
 
-use super::errors::Failure;
+use super::errors::{Failure, NO_KEY_SLOT};
 use super::options::Options;
 use crate::backend::topology::Topology;
 use crate::backend::{Backend, Routing, Services};
@@ -177,7 +177,11 @@ impl ServerState {
 
     /// Turns a store error into a redirect, if this node knows where the client should go.
     pub(super) fn locate(&self, failure: Failure, cluster: &Cluster) -> Failure {
-        let Failure::Store(error, slot) = failure else { return failure };
+        let (error, slot) = match failure {
+            Failure::Store(error, slot) => (error, slot),
+            Failure::Local(error) => return Failure::Store(error, self.own_slot(NO_KEY_SLOT)),
+            failure => return failure,
+        };
         if let Some(node) = self.backend.services.successor.contact(slot)
             && error != Error::Unknown
         {
@@ -195,7 +199,10 @@ impl ServerState {
             _ => false,
         };
         if !is_down {
-            return Failure::Store(error, slot);
+            // A leader whose address is not known yet counts as none.
+            let lacks_address = matches!(error, Error::NotLeader { leader }
+                if cluster.member(leader).is_none_or(|member| member.resp_port == 0));
+            return Failure::Store(if lacks_address { Error::NoLeader } else { error }, slot);
         }
         match topology().own_with_reported_leader().as_ref().and_then(|own| own.leader()) {
             Some(leader) => Failure::Moved(slot, Box::new(leader.clone())),

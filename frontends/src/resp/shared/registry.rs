@@ -68,6 +68,13 @@ impl Registry {
         self.all().iter().for_each(|client| client.ask_to_stop());
     }
 
+    /// Closes the streams on a proxy's link whose clients are blocked.
+    pub(crate) fn kill_blocked_behind(&self, proxy: SocketAddr) {
+        let is_blocked =
+            |info: &ClientInfo| info.proxy == Some(proxy) && info.blocked_keys.is_some();
+        self.all().iter().filter(|client| is_blocked(&client.info())).for_each(|it| it.kill());
+    }
+
     /// Returns all clients, by age. A killed client is gone at once, although its thread may take a
     /// while to unregister it.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {

@@ -117,7 +117,7 @@ impl Host<Client> for NodeHost<'_, '_> {
     fn observe(&mut self, event: Event<'_, Client>) {
         let outlets = &mut *self.outlets;
         match event {
-            Event::Submitted(..) | Event::Cancelled => outlets.needs_iteration = true,
+            Event::Submitted(..) | Event::FollowUp => outlets.needs_iteration = true,
             Event::AwaitsMemory => {
                 outlets.record(Defence::Throttle, "a request waits for working memory");
             }

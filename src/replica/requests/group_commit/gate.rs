@@ -42,6 +42,8 @@ pub(super) struct Gate<R, T> {
     clients: usize,
     /// When a client last arrived or was answered.
     active_at: T,
+    /// Until then no gap can be long. Comparing two times is cheaper than subtracting them.
+    unchecked_until: T,
     /// Whether the held requests are due at once.
     is_urgent: bool,
     may_overlap: bool,
@@ -65,6 +67,7 @@ impl<R, T: Time> Gate<R, T> {
             held: VecDeque::new(),
             clients: 0,
             active_at: now,
+            unchecked_until: now,
             is_urgent: false,
             may_overlap: false,
             sample: None,
@@ -130,8 +133,11 @@ impl<R, T: Time> Gate<R, T> {
         let ReleasedBatch { size, unanswered, is_complete, .. } = self.batch;
         // Clients that were answered together return together. A long gap therefore indicates an
         // evenly spaced open loop, whose requests must not be held for each other.
-        let gap = now - std::mem::replace(&mut self.active_at, now);
-        let is_long = gap > (self.latency / 2).max(WAIT_MIN);
+        let active_at = std::mem::replace(&mut self.active_at, now);
+        let is_long = now > self.unchecked_until && {
+            self.unchecked_until = now + WAIT_MIN;
+            now - active_at > (self.latency / 2).max(WAIT_MIN)
+        };
         let has_idled = self.is_waiting && self.clients > 1 && unanswered == 0 && is_long;
         let has_missed = is_complete && unanswered > 0 && is_many(self.clients, size);
         if has_missed || has_idled {

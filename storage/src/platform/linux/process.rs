@@ -53,9 +53,10 @@ impl Process for Linux {
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
 
-    fn set_tcp_user_timeout(&self, socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
+    fn set_tcp_user_timeout(&self, socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<bool> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        Ok(rustix::net::sockopt::set_tcp_user_timeout(socket, timeout_ms)?)
+        rustix::net::sockopt::set_tcp_user_timeout(socket, timeout_ms)?;
+        Ok(true)
     }
 
     fn program(&self) -> Option<PathBuf> {

@@ -145,7 +145,8 @@ impl Dispatcher<'_> {
             self.finish_local(pipeline, call, CallStatus::of(&reply), Duration::ZERO);
             self.queue_reply(pipeline, reply, is_silent);
         } else if let NotAdmitted::Rejected(failure) = stop {
-            let error = Box::pin(self.fail(sink, pipeline, call, failure)).await?;
+            let failure = Box::pin(self.fail(sink, pipeline, call, failure)).await?;
+            let error = self.encode(failure, call);
             if is_known {
                 self.recorder().reject(resolved);
             }

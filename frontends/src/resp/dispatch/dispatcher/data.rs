@@ -218,14 +218,11 @@ impl Dispatcher<'_> {
         pipeline: &mut PipelineBatch,
         input: &[u8],
         started: Started,
-        outcome: (Result<Vec<Reply>, Error>, Instant),
+        (outcome, ended): (Result<Vec<Reply>, Error>, Instant),
     ) -> Option<Reservation> {
-        self.executor.note_answer(
-            &outcome.0,
-            outcome.1.duration_since(started.at),
-            started.has_scripts,
-        );
-        pipeline.accept((self.context, &self.session), input, started, outcome)
+        let duration = ended.duration_since(started.at);
+        self.executor.note_answer(&outcome, duration, started.has_scripts);
+        pipeline.accept((self.context, &self.session), input, started, (outcome, duration))
     }
 
     /// See [`PipelineBatch::send_ready`].

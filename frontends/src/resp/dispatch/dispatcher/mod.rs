@@ -313,15 +313,15 @@ impl<'a> Dispatcher<'a> {
         Ok(Flow::Continue)
     }
 
-    /// Returns the reply to a command that has failed outside a batch. If its client may resend it,
-    /// the rest of the pipeline is refused, so that no later command overtakes it.
+    /// Takes the failure of a command outside a batch, and returns it as the client must see it. If
+    /// the client may resend the command, the rest of the pipeline is refused.
     async fn fail(
         &mut self,
         sink: &mut impl Sink,
         pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         failure: Failure,
-    ) -> io::Result<Reply> {
+    ) -> io::Result<Failure> {
         if let Some(error) = failure.refusal() {
             self.stop_pipeline(sink, pipeline, call, &error).await?;
         }
@@ -329,7 +329,7 @@ impl<'a> Dispatcher<'a> {
             self.direct_failure = Some(Box::new(failure.clone()));
         }
         let shared = self.context.shared;
-        Ok(self.encode(shared.locate(failure, &shared.backend.cluster()), call))
+        Ok(shared.locate(failure, &shared.backend.cluster()))
     }
 
     /// Encodes a failure. CLUSTERDOWN becomes a redirect, if the client is due for a [`Referral`].
@@ -403,11 +403,10 @@ impl<'a> Dispatcher<'a> {
         }
         let (reply, is_silent, flow) = match outcome {
             Outcome::Reply(reply) => (reply, is_silent, Flow::Continue),
-            Outcome::Failed(failure) => (
-                Box::pin(self.fail(sink, pipeline, call, failure)).await?,
-                is_silent,
-                Flow::Continue,
-            ),
+            Outcome::Failed(failure) => {
+                let failure = Box::pin(self.fail(sink, pipeline, call, failure)).await?;
+                (failure.into_reply(&shared.backend.cluster()), is_silent, Flow::Continue)
+            }
             Outcome::Large(reply) => {
                 self.finish_local(pipeline, call, CallStatus::of(&reply), started.elapsed());
                 return Box::pin(self.send_page(sink, reply, is_silent)).await;

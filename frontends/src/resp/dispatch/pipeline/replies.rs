@@ -1,7 +1,7 @@
 //! Runs a pipeline: submits its batches, and writes its replies in request order.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::Reply;
@@ -92,16 +92,16 @@ impl PipelineBatch {
         (context, session): (ClientContext<'_>, &Session),
         input: &[u8],
         started: Started,
-        (outcome, ended): (Result<Vec<Reply>, Error>, Instant),
+        (outcome, duration): (Result<Vec<Reply>, Error>, Duration),
     ) -> Option<Reservation> {
-        let Started { at, commands, has_writes, reservation, copy, .. } = started;
+        let Started { commands, has_writes, reservation, copy, .. } = started;
         if let Ok(replies) = &outcome
             && replies.len() != commands
         {
             self.batch = remainder(copy.map(|batch| *batch), replies.len());
         }
         let held = reservation.inspect(|it| it.hold(outcome.as_deref().unwrap_or_default()));
-        let (duration, is_read) = (ended.duration_since(at), !has_writes && outcome.is_ok());
+        let is_read = !has_writes && outcome.is_ok();
         self.submitter.accept(
             session,
             outcome,
