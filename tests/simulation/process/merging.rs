@@ -15,6 +15,9 @@ use crate::world::{ServerEvent, World};
 /// The shortest timer, in microseconds. A slow clock makes a timer fire early.
 const DELAY_MIN: u64 = 50;
 
+/// The request path takes each request in its box.
+type Requests = Vec<Box<Request<Caller>>>;
+
 #[derive(Default)]
 pub(super) struct Merging {
     pub(super) group_commit: Option<GroupCommit<Caller>>,
@@ -22,12 +25,12 @@ pub(super) struct Merging {
     armed: Option<Duration>,
     merger: Merger,
     /// The writes, and the reads, that wait for the fixed time.
-    queues: [Vec<Box<Request<Caller>>>; 2],
+    queues: [Requests; 2],
 }
 
 impl Merging {
     /// Removes all waiting requests.
-    pub(super) fn take_all(&mut self) -> Vec<Box<Request<Caller>>> {
+    pub(super) fn take_all(&mut self) -> Requests {
         let held = self.group_commit.iter_mut().flat_map(GroupCommit::take_all);
         std::mem::take(&mut self.queues).into_iter().flatten().chain(held).collect()
     }

@@ -54,21 +54,21 @@ pub(super) async fn run(
     if session.in_exec.is_none() {
         session.last_command = resolved;
     }
-    let (subcommand, backend) = (resolved.short_name(), &shared.backend);
-    if resolved.is_audited() {
-        session.login.audit(&resolved.name.replace('|', " ").to_ascii_uppercase());
-    }
+    let subcommand = resolved.short_name();
+    audit(session, resolved);
     match spec.name {
         "ping" => basic::ping(session, args),
-        "echo" => Reply::bulk(args[0]),
         "select" => basic::select(session, args[0]),
         "auth" | "hello" => {
             let result = Box::pin(hello::run(session, shared, client, spec.name, args)).await;
             return monitor::after_login(session, shared, client, result.into());
         }
-        "acl" => {
+        "acl" | "config" => {
             let acl = Acl { shared, client, login: &session.login };
-            return Box::pin(acl.run(session.db, subcommand, args)).await.into();
+            return match spec.name {
+                "acl" => Box::pin(acl.run(session.db, subcommand, args)).await.into(),
+                _ => Box::pin(config::run(acl, subcommand, &args[1..])).await.into(),
+            };
         }
         "cluster" | "readonly" | "readwrite" | "asking" if shared.looks_standalone(client) => {
             Reply::error("ERR This instance has cluster support disabled")
@@ -82,34 +82,26 @@ pub(super) async fn run(
         "multi" => session.transaction.begin(),
         "discard" => session.transaction.discard(),
         "unwatch" => session.transaction.unwatch(),
-        "lolwut" => basic::lolwut(&version::current(backend), shared.options.version, args),
         "client" => {
             session.publish(client);
             if client_control::SUBCOMMANDS.contains(&subcommand) {
-                return Box::pin(client_control::run(session, shared, client, subcommand, args))
-                    .await;
+                let running = client_control::run(session, shared, client, subcommand, args);
+                return Box::pin(running).await;
             }
             return client::run(session, shared, client, subcommand, args);
-        }
-        "config" => {
-            let acl = Acl { shared, client, login: &session.login };
-            return Box::pin(config::run(acl, subcommand, &args[1..])).await.into();
         }
         "ft.cursor" => return Box::pin(cursor::run(shared, session, subcommand, &args[1..])).await,
         "info" => info::run(shared, client, args).await,
         "monitor" => return monitor::start(session, shared, client),
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
-        "module" if subcommand == "list" => version::module_list(backend),
         "role" => info::role(shared, client).await,
         "cluster" => {
-            return cluster::run(shared, client, &session.login, subcommand, &args[1..])
-                .await
-                .into();
+            let result = cluster::run(shared, client, &session.login, subcommand, &args[1..]).await;
+            return result.into();
         }
         "failover" => {
-            return failover::to_replica(shared, &cluster::seen_by(shared, client), args)
-                .await
-                .into();
+            let cluster = cluster::seen_by(shared, client);
+            return failover::to_replica(shared, &cluster, args).await.into();
         }
         "save" => return persistence::save(shared).await.into(),
         "bgsave" => return persistence::save_in_background(shared, args).await.into(),
@@ -127,11 +119,20 @@ pub(super) async fn run(
     .into()
 }
 
+fn audit(session: &Session, resolved: &Spec) {
+    if resolved.is_audited() {
+        session.login.audit(&resolved.name.replace('|', " ").to_ascii_uppercase());
+    }
+}
+
 /// Runs a session command that neither waits nor uses the connection's state.
 fn run_stateless(shared: &ServerState, spec: &Spec, subcommand: &str, args: &[&[u8]]) -> Reply {
     match spec.name {
         "asking" => Reply::Ok,
+        "echo" => Reply::bulk(args[0]),
         "time" => basic::time(),
+        "lolwut" => basic::lolwut(&version::current(&shared.backend), shared.options.version, args),
+        "module" if subcommand == "list" => version::module_list(&shared.backend),
         "object" => help(OBJECT_HELP),
         "memory" => help(MEMORY_HELP),
         "json.debug" => help(JSON_DEBUG_HELP),

@@ -146,7 +146,11 @@ impl<'a> Connection<'a> {
         };
         if let Ok(Ok(Flow::Dismissed)) = served {
             // This is the task's last poll.
-            poll_fn(|context| Poll::Ready(self.socket.try_say_close(context))).await;
+            let say_close = poll_fn(|context| {
+                self.socket.try_say_close(context);
+                Poll::Ready(())
+            });
+            say_close.await;
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         if let Ok(Ok(Flow::Link)) = served {
