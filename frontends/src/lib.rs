@@ -41,5 +41,5 @@ pub use cluster::{Cluster, Member, Role, availability, shards, sites, successor,
 pub use login::log_in_node;
 pub use resp::script_syntax;
 pub use services::{
-    access, console, disruptions, metrics, script_monitor, subscriptions, watchers,
+    access, console, disruptions, metrics, proxies, script_monitor, subscriptions, watchers,
 };

@@ -30,7 +30,10 @@ const GROUPS: &[(&str, &str)] = &[
 
 /// The same for `proxy`.
 const PROXY_GROUPS: &[(&str, &str)] = &[
-    ("Proxy", "nodes config listen http-listen timeout insecure-listen"),
+    (
+        "Proxy",
+        "nodes config check listen socket-mode http-listen timeout stop-delay insecure-listen",
+    ),
     ("TLS", "tls*"),
     ("Resource limits", "max-*"),
     ("Logging", "log log-format"),

@@ -8,17 +8,16 @@
 //! | `conversation` | One client's requests, from one node to the next |
 //! | `backpressure`, `redial` | When to read, and when to open a stream |
 //! | `queue` | The unanswered commands, and the size of the next request |
-//! | `session`, `subscriptions`, `cache` | The state that a move repeats or invalidates |
+//! | `session` | The state that a move repeats or invalidates |
 //! | `values` | Finds the ends of RESP values |
 //! | [`link`] | The streams of all clients on one connection to a node |
-//! | `nodes` | Judges the nodes by their probes, and ranks them |
+//! | `nodes` | Finds the nodes' addresses, judges the nodes by their probes, and ranks them |
 //! | `slots` | The deduplication IDs of the connections |
 //! | [`protocol`] | The messages between a proxy and a node |
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
 mod backpressure;
-mod cache;
 mod conversation;
 pub mod link;
 mod nodes;
@@ -27,14 +26,13 @@ mod queue;
 mod redial;
 mod session;
 mod slots;
-mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod values;
 
 pub use backpressure::{Backpressure, Memory, Reading};
-pub use conversation::{Conversation, Ending, StreamAction};
-pub use nodes::{Address, Move, Nodes, Rank, Route};
+pub use conversation::{Conversation, Ending, StreamAction, Suspended};
+pub use nodes::{Address, KnownNodes, Locator, Move, Nodes, Rank, Route, RunningClock};
 pub use redial::Redial;
 pub use slots::Slots;
 pub use values::strings;

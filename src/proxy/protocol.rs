@@ -37,6 +37,9 @@ pub struct Greeting {
     pub shows_cluster: bool,
     /// Whether the client's last stream has ended during the read that it is about to send again.
     pub resends_read: bool,
+    /// A random number of the proxy, which shows that a repeated login is that of an open
+    /// connection. Release 0.1.4 has none.
+    pub secret: Option<u128>,
 }
 
 impl Greeting {
@@ -44,7 +47,9 @@ impl Greeting {
         let cluster = self.cluster.map_or_else(|| "-".to_owned(), |id| id.to_string());
         let [remote, shows, resends] =
             [self.is_remote, self.shows_cluster, self.resends_read].map(u8::from);
-        let _ = write!(output, "{GREETING} {VERSION} {cluster} {remote} {shows} {resends}\r\n");
+        let _ = write!(output, "{GREETING} {VERSION} {cluster} {remote} {shows} {resends}");
+        self.secret.into_iter().for_each(|secret| _ = write!(output, " {secret:x}"));
+        output.extend_from_slice(b"\r\n");
     }
 
     /// Returns `None` for any other line, and for an unknown version.
@@ -54,15 +59,57 @@ impl Greeting {
         (words.text()? == GREETING.as_bytes() && words.number::<u32>()? == VERSION).then_some(())?;
         let cluster = match words.text()? {
             b"-" => None,
-            digits => Some(ClusterId(u128::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?)),
+            digits => Some(ClusterId(hexadecimal(digits)?)),
         };
         let (is_remote, shows_cluster) = (words.flag()?, words.flag()?);
-        Some(Self { cluster, is_remote, shows_cluster, resends_read: words.flag() == Some(true) })
+        let (resends_read, secret) = (words.flag() == Some(true), words.text());
+        let secret = secret.and_then(hexadecimal);
+        Some(Self { cluster, is_remote, shows_cluster, resends_read, secret })
+    }
+}
+
+/// What a proxy says about itself in each [`Header::Probe`]. Release 0.1.4 says nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProxyReport {
+    /// A random number, which tells apart the proxies of one host.
+    pub id: u64,
+    /// The highest feature level of the proxy's release.
+    pub feature_level: u32,
+    pub clients: u64,
+    pub version: String,
+    pub host: String,
+}
+
+impl ProxyReport {
+    /// The longest version and host name.
+    const NAME_BYTES_MAX: usize = 64;
+
+    /// Writes a whole probe.
+    pub fn encode(&self, output: &mut BytesMut) {
+        let Self { id, feature_level, clients, version, host } = self;
+        let [version, host] = [version, host].map(|text| Self::name(text.as_bytes()));
+        let _ = write!(output, "PROBE {id} {feature_level} {clients} {version} {host}\r\n");
+    }
+
+    /// Returns the report in the line of a probe, if it has one.
+    #[must_use]
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        let mut words = Words(line.strip_prefix(b"PROBE")?);
+        let (id, feature_level, clients) = (words.number()?, words.number()?, words.number()?);
+        let (version, host) = (Self::name(words.text()?), Self::name(words.text().unwrap_or(b"?")));
+        Some(Self { id, feature_level, clients, version, host })
+    }
+
+    /// Returns one short word that is safe to print. A probe needs no login.
+    fn name(text: &[u8]) -> String {
+        let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b".-_+".contains(byte);
+        let letter = |byte: &u8| if is_plain(byte) { char::from(*byte) } else { '?' };
+        text.iter().take(Self::NAME_BYTES_MAX).map(letter).collect()
     }
 }
 
 /// The place of a pub/sub message in the log, which is the same on every node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MessagePosition {
     /// The entry that has published it.
     pub index: Index,
@@ -73,7 +120,7 @@ pub struct MessagePosition {
 /// A request of the proxy. It sends the next one only after the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Header {
-    /// Asks for a [`Notice::Report`].
+    /// Asks for a [`Notice::Report`]. A [`ProxyReport`] follows on its line.
     Probe,
     /// Runs a prefix of the following commands, with at most one request to the store.
     Run {
@@ -168,6 +215,8 @@ pub struct NodeReport {
     pub is_leader: bool,
     /// Whether `/readyz` passes, and the node is not about to stop.
     pub is_ready: bool,
+    /// Whether it has reached its limit on connections.
+    pub is_full: bool,
     pub commit_index: Index,
     /// False for release 0.1.4.
     pub takes_links: bool,
@@ -176,7 +225,7 @@ pub struct NodeReport {
 }
 
 /// The state of a session, apart from its login, its subscriptions and its queued commands.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionState {
     /// The sum of the constants below that apply.
     pub flags: u32,
@@ -195,7 +244,7 @@ impl SessionState {
     pub const IN_MULTI: u32 = 2;
     /// CLIENT REPLY suppresses the next reply.
     pub const IS_SILENT: u32 = 4;
-    /// The state exists only on this node, as that of MONITOR does.
+    /// The state exists only on this node, as that of REPLCONF does.
     pub const IS_LOCAL: u32 = 8;
     /// Client-side caching is on with RESP3, and is in broadcast mode.
     pub const TRACKS_KEYS: u32 = 16;
@@ -323,6 +372,10 @@ pub fn put_command<W: AsRef<[u8]>>(output: &mut BytesMut, words: &[W]) {
         output.extend_from_slice(word);
         output.extend_from_slice(b"\r\n");
     }
+}
+
+fn hexadecimal(digits: &[u8]) -> Option<u128> {
+    u128::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }
 
 fn put_line(output: &mut BytesMut, name: &str, numbers: &[u64]) {

@@ -1,5 +1,7 @@
 //! Decides to which node a client's next stream goes, and when.
 
+use raftkv_storage::types::ClusterId;
+
 use crate::conversation::{Conversation, Ending};
 use crate::nodes::{Address, Rank, Route};
 
@@ -23,15 +25,30 @@ pub struct Redial {
     /// The number of streams in a row that have failed.
     failures: usize,
     has_been_up: bool,
+    /// The cluster of the last route that has named one.
+    cluster: Option<ClusterId>,
 }
 
 impl Default for Redial {
     fn default() -> Self {
-        Self { state: State::Down { retry_ms: 0 }, failures: 0, has_been_up: false }
+        Self::resume(None)
     }
 }
 
 impl Redial {
+    /// Continues after a reload, with the result of [`Redial::served_by`].
+    #[must_use]
+    pub fn resume(cluster: Option<ClusterId>) -> Self {
+        let (state, has_been_up) = (State::Down { retry_ms: 0 }, cluster.is_some());
+        Self { state, failures: 0, has_been_up, cluster }
+    }
+
+    /// Returns the cluster that has served the client, if any has.
+    #[must_use]
+    pub fn served_by(&self) -> Option<ClusterId> {
+        self.cluster.filter(|_| self.has_been_up)
+    }
+
     /// Returns when the client may open a stream, if it has none.
     #[must_use]
     pub fn retry_at_ms(&self) -> Option<u64> {
@@ -76,15 +93,11 @@ impl Redial {
 
     /// Takes a new route. Returns whether the client may keep its stream. If not, the caller must
     /// close that stream, and must not call [`Redial::note_closed`] for it.
-    pub fn follow(
-        &mut self,
-        conversation: &mut Conversation,
-        (before, route): (&Route, &Route),
-        now_ms: u64,
-    ) -> bool {
-        if self.has_been_up && before.cluster != route.cluster {
+    pub fn follow(&mut self, conversation: &mut Conversation, route: &Route, now_ms: u64) -> bool {
+        if self.served_by().zip(route.cluster).is_some_and(|(old, new)| old != new) {
             conversation.end(Ending::Broken("the cluster has been restored or replaced"));
         }
+        self.cluster = route.cluster.or(self.cluster);
         conversation.note_service(route.serving > 0, now_ms);
         let rank = match &self.state {
             State::Down { .. } => None,

@@ -3,9 +3,10 @@
 use std::ops::RangeInclusive;
 
 use raftkv_storage::keyspace::dedup::DedupId;
+use serde::{Deserialize, Serialize};
 
 /// Freed slots are reused first, which keeps the table as small as the peak number of connections.
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Slots {
     session: u64,
     /// The last ID of each freed slot. Its next connection must continue above it.
@@ -14,7 +15,7 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// `session` must be random, secret, and new for each run of the process.
+    /// `session` must be random, secret, and new for each start of the proxy. A reload keeps it.
     #[must_use]
     pub fn new(session: u64) -> Self {
         Self { session, freed: Vec::new(), unused: 0..=u16::MAX }

@@ -37,6 +37,11 @@ impl ClientInput {
         self.partial.len() + size_of_val(self.scanner.arguments())
     }
 
+    /// Returns the start of an incomplete command.
+    pub(crate) fn partial(&self) -> &[u8] {
+        &self.partial
+    }
+
     /// Frees an incomplete command. No further input may follow.
     pub(crate) fn clear(&mut self) {
         self.partial = BytesMut::new();

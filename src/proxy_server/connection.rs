@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,19 +20,24 @@ use raftkv_frontends::resp::link::Halves;
 use raftkv_proxy::protocol::Greeting;
 use raftkv_proxy::{Backpressure, Conversation, Ending, Reading, Redial, Route, StreamAction};
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::types::ClusterId;
 use raftkv_support::task::BoxFuture;
-use raftkv_support::tls::Stream;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep_until, timeout};
 use tracing::{debug, warn};
 
+use crate::Order;
 use crate::client_input::ClientInput;
+use crate::descriptor::Descriptor;
+use crate::handover::SuspendedClient;
+use crate::listeners::{Accepted, ClientSocket};
 use crate::shared::Shared;
 
 const READ_BYTES: usize = 64 << 10;
 /// Closing with unread input would reset the connection, and could destroy the last replies.
 const LINGER_TIME: Duration = Duration::from_secs(1);
+/// The proxy's exit waits only this long for a client that sends nothing more.
+const IDLE_LINGER_TIME: Duration = Duration::from_millis(100);
 
 enum NodeStream {
     Down,
@@ -41,11 +47,11 @@ enum NodeStream {
 
 pub(crate) struct Connection {
     shared: Arc<Shared>,
-    client: Stream,
+    client: Box<dyn ClientSocket>,
     peer: SocketAddr,
     input: ClientInput,
     /// The error that follows the replies to all earlier commands.
-    last_reply: Option<Reply>,
+    last_reply: Option<Vec<u8>>,
     conversation: Conversation,
     backpressure: Backpressure,
     redial: Redial,
@@ -55,42 +61,126 @@ pub(crate) struct Connection {
     changes: u64,
     next_change: Option<BoxFuture<'static, ()>>,
     timer: Option<(u64, Pin<Box<Sleep>>)>,
+    /// Whether the proxy's next program has taken over its slot.
+    is_suspended: bool,
 }
 
 impl Connection {
-    pub(crate) async fn serve(shared: Arc<Shared>, client: TcpStream, peer: SocketAddr) {
-        let Some(client) = Box::pin(shared.open_client(client)).await else { return };
-        let Some(id) = shared.slots().acquire() else { return };
+    /// Serves a new client until its connection closes, or is suspended for a reload.
+    pub(crate) async fn serve(shared: Arc<Shared>, client: Accepted) -> Option<SuspendedClient> {
+        let peer = client.peer();
+        let client = Box::pin(shared.open_client(client)).await?;
+        let (id, timeout_ms) = (shared.slots().acquire()?, shared.options.timeout.as_millis());
+        let conversation = Conversation::new(id, timeout_ms as u64, shared.now_ms());
+        Self::new(shared, (client, peer), conversation, Redial::default()).run().await
+    }
+
+    /// Continues with a client of the proxy before a reload.
+    pub(crate) async fn resume(
+        shared: Arc<Shared>,
+        old: SuspendedClient,
+    ) -> Option<SuspendedClient> {
+        let client = Accepted::resume(old.socket, old.peer).ok()?.into_plain();
+        let (timeout_ms, now_ms) = (shared.options.timeout.as_millis() as u64, shared.now_ms());
+        let conversation = Conversation::resume(old.conversation, timeout_ms, now_ms);
+        let redial = Redial::resume(old.cluster.map(ClusterId));
+        let mut connection = Self::new(shared, (client, old.peer), conversation, redial);
+        old.failure.inspect(|reason| connection.note_broken(reason));
+        connection.last_reply = old.last_reply;
+        connection.take_input(&old.partial);
+        connection.run().await
+    }
+
+    fn new(
+        shared: Arc<Shared>,
+        (client, peer): (Box<dyn ClientSocket>, SocketAddr),
+        conversation: Conversation,
+        redial: Redial,
+    ) -> Self {
         shared.metrics.clients.fetch_add(1, Ordering::Relaxed);
-        let timeout_ms = shared.options.timeout.as_millis() as u64;
-        let mut connection = Self {
+        Self {
             input: ClientInput::new(shared.options.max_memory_bytes),
-            conversation: Conversation::new(id, timeout_ms, shared.now_ms()),
+            conversation,
             shared,
             client,
             peer,
             last_reply: None,
             backpressure: Backpressure::default(),
-            redial: Redial::default(),
+            redial,
             stream: NodeStream::Down,
             route: Arc::default(),
             changes: 0,
             next_change: None,
             timer: None,
-        };
-        poll_fn(|context| connection.poll(context)).await;
-        if let Some(Ending::Broken(reason)) = connection.conversation.ending() {
-            connection.shared.metrics.broken.fetch_add(1, Ordering::Relaxed);
-            match connection.shared.may_warn() {
-                true => warn!(client = %peer, reason, "disconnecting a client"),
-                false => debug!(client = %peer, reason, "disconnecting a client"),
-            }
+            is_suspended: false,
         }
-        let linger = async {
-            connection.client.shutdown().await?;
-            tokio::io::copy(&mut connection.client, &mut tokio::io::sink()).await
-        };
-        let _ = Box::pin(timeout(LINGER_TIME, linger)).await;
+    }
+
+    async fn run(&mut self) -> Option<SuspendedClient> {
+        poll_fn(|context| self.poll(context)).await;
+        if !self.has_ended() {
+            return self.suspend();
+        }
+        if let Some(Ending::Broken(reason)) = self.conversation.ending() {
+            self.note_broken(reason);
+        }
+        let _ = Box::pin(timeout(LINGER_TIME, self.linger())).await;
+        None
+    }
+
+    fn has_ended(&self) -> bool {
+        self.conversation.ending().is_some() && self.conversation.to_client.is_empty()
+    }
+
+    fn note_broken(&self, reason: &str) {
+        self.shared.metrics.broken.fetch_add(1, Ordering::Relaxed);
+        match self.shared.may_warn() {
+            true => warn!(client = %self.peer, reason, "disconnecting a client"),
+            false => debug!(client = %self.peer, reason, "disconnecting a client"),
+        }
+    }
+
+    /// Ends the output, and discards the input until the client closes. A reload does not wait for
+    /// that, and a stop waits only for a client that still sends.
+    async fn linger(&mut self) -> io::Result<()> {
+        self.client.shutdown().await?;
+        let (shared, mut updates) = (&self.shared, self.shared.route.subscribe());
+        let (mut scratch, mut has_sent) = (vec![0; 4 << 10], false);
+        loop {
+            let is_too_late = async {
+                drop(updates.wait_for(|_| shared.order().is_some()).await);
+                if shared.order() == Some(Order::Stop) {
+                    tokio::time::sleep(if has_sent { LINGER_TIME } else { IDLE_LINGER_TIME }).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                read = self.client.read(&mut scratch) => if read? == 0 {
+                    return Ok(());
+                },
+                () = is_too_late => return Ok(()),
+            }
+            has_sent = true;
+        }
+    }
+
+    fn suspend(&mut self) -> Option<SuspendedClient> {
+        let socket = self.client.as_fd().try_clone_to_owned();
+        let socket = socket.inspect_err(|error| self.note_broken(&error.to_string())).ok()?;
+        let conversation = self.conversation.suspend(self.shared.now_ms());
+        self.is_suspended = true;
+        Some(SuspendedClient {
+            socket: Descriptor(socket),
+            peer: self.peer,
+            conversation,
+            cluster: self.redial.served_by().map(|id| id.0),
+            partial: self.input.partial().to_vec(),
+            last_reply: self.last_reply.take(),
+            failure: match self.conversation.ending() {
+                Some(Ending::Broken(reason)) => Some(reason.to_owned()),
+                _ => None,
+            },
+        })
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -106,7 +196,7 @@ impl Connection {
             let is_stream_new = self.write_node(context, action, now_ms);
             let is_client_new = self.write_client(context, now_ms);
             self.count_memory();
-            if self.conversation.ending().is_some() && self.conversation.to_client.is_empty() {
+            if self.has_ended() || self.conversation.may_suspend(now_ms) {
                 return Poll::Ready(());
             }
             let is_relieved = was_congested && !self.conversation.is_congested();
@@ -127,17 +217,19 @@ impl Connection {
         let mut updates = self.shared.route.subscribe();
         let route = updates.borrow_and_update();
         self.changes = self.shared.changes.load(Ordering::Acquire);
-        let before = std::mem::replace(&mut self.route, Arc::clone(&route));
+        self.route = Arc::clone(&route);
         drop(route);
         let next_change =
             self.next_change.insert(Box::pin(async move { _ = updates.changed().await }));
         if next_change.as_mut().poll(context).is_ready() {
             context.waker().wake_by_ref();
         }
-        if self.shared.is_stopping() {
-            self.conversation.stop();
+        match self.shared.order() {
+            Some(Order::Stop) => self.conversation.stop(),
+            Some(Order::Suspend) => self.conversation.prepare_to_suspend(now_ms),
+            None => {}
         }
-        if !self.redial.follow(&mut self.conversation, (&before, &self.route), now_ms) {
+        if !self.redial.follow(&mut self.conversation, &self.route, now_ms) {
             self.stream = NodeStream::Down;
         }
     }
@@ -155,7 +247,7 @@ impl Connection {
             Reading::Now => {}
             Reading::Later => return false,
             Reading::OutOfMemory => {
-                self.last_reply = Some(Reply::error(format!(
+                self.set_last_reply(Reply::error(format!(
                     "ERR the proxy's clients hold more than {} bytes (--max-memory)",
                     memory.limit_bytes
                 )));
@@ -173,15 +265,26 @@ impl Connection {
                 conversation.note_unreachable();
                 conversation.end_input(now_ms);
             }
-            Ok(bytes) => match input.push(bytes, conversation) {
-                Ok(commands) => _ = shared.metrics.commands.fetch_add(commands, Ordering::Relaxed),
-                Err(error) => {
-                    self.last_reply = Some(error);
-                    conversation.finish_input();
-                }
-            },
+            Ok(bytes) => self.take_input(bytes),
         }
         true
+    }
+
+    fn take_input(&mut self, bytes: &[u8]) {
+        match self.input.push(bytes, &mut self.conversation) {
+            Ok(commands) => _ = self.shared.metrics.commands.fetch_add(commands, Ordering::Relaxed),
+            Err(error) => {
+                self.set_last_reply(error);
+                self.conversation.finish_input();
+            }
+        }
+    }
+
+    #[cold]
+    fn set_last_reply(&mut self, error: Reply) {
+        let mut encoded = BytesMut::new();
+        encode(error, Protocol::Resp2, &mut encoded);
+        self.last_reply = Some(encoded.into());
     }
 
     fn read_node(&mut self, context: &mut Context<'_>, now_ms: u64) -> bool {
@@ -234,6 +337,7 @@ impl Connection {
             cluster: self.route.cluster,
             is_remote: !self.peer.ip().to_canonical().is_loopback(),
             shows_cluster: self.shared.options.shows_cluster,
+            secret: Some(self.shared.identity.secret),
             ..Greeting::default()
         };
         self.conversation.connect(greeting, now_ms);
@@ -264,7 +368,7 @@ impl Connection {
         if conversation.ending().is_some()
             && let Some(error) = self.last_reply.take().filter(|_| conversation.has_whole_output())
         {
-            encode(error, Protocol::Resp2, &mut conversation.to_client);
+            conversation.to_client.extend_from_slice(&error);
         }
         let before = conversation.to_client.len();
         let written = write(&mut self.client, &mut conversation.to_client, context);
@@ -303,7 +407,7 @@ impl Connection {
             return false;
         };
         self.timer.take_if(|(set_ms, _)| *set_ms != at_ms);
-        let deadline = self.shared.started + Duration::from_millis(at_ms);
+        let deadline = self.shared.instant_of(at_ms);
         let (_, timer) = self.timer.get_or_insert_with(|| (at_ms, Box::pin(sleep_until(deadline))));
         timer.as_mut().poll(context).is_ready()
     }
@@ -314,7 +418,9 @@ impl Drop for Connection {
         let memory_bytes = self.backpressure.memory_bytes();
         self.shared.metrics.memory_bytes.fetch_sub(memory_bytes, Ordering::Relaxed);
         self.shared.metrics.clients.fetch_sub(1, Ordering::Relaxed);
-        self.shared.slots().release(self.conversation.last_id());
+        if !self.is_suspended {
+            self.shared.slots().release(self.conversation.last_id());
+        }
     }
 }
 

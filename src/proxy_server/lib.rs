@@ -8,6 +8,9 @@
 //! | `links` | The link to each node, which carries those streams |
 //! | `client_input` | Parses a client's commands |
 //! | `probes` | Probes every node, and publishes the route |
+//! | `contact` | Looks up a node's name, and finds the address at which it answers |
+//! | `listeners` | The listening sockets, which may come from the service manager |
+//! | `handover`, `descriptor` | The state and the sockets that a reload passes on |
 //! | `http` | `/livez`, `/readyz` and `/metrics` |
 //! | `shared` | The state that these have in common |
 
@@ -15,24 +18,33 @@
 
 mod client_input;
 mod connection;
+mod contact;
+mod descriptor;
+mod handover;
 mod http;
 mod links;
+mod listeners;
 mod probes;
 mod shared;
 
-use std::io::Write as _;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftkv_support::tls::Acceptor;
 use rustls::ClientConfig;
-use tokio::net::{TcpListener, TcpStream};
+use socket2::SockRef;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
 use connection::Connection;
+pub use handover::Handover;
+use handover::SuspendedClient;
+use listeners::{Accepted, Acceptors};
+pub use listeners::{Endpoint, Listener, Role, Wanted, keep_in_service_manager};
 pub use raftkv_proxy::Address;
 use shared::Shared;
 
@@ -87,19 +99,35 @@ impl Options {
     }
 }
 
-/// Serves clients until `stop` is ready, and then finishes their requests in flight.
+/// The two ways in which a proxy ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Finish the requests in flight, and close the connections.
+    Stop,
+    /// Keep all connections for the next program.
+    Suspend,
+}
+
+/// The task of each connection. It returns the client if that is suspended.
+type Connections = JoinSet<Option<SuspendedClient>>;
+
+/// Serves clients until there is an order. After [`Order::Suspend`], returns the state with which
+/// another call continues.
 ///
 /// # Errors
 ///
-/// If the proxy cannot work with the nodes that it finds at its start.
+/// If the proxy cannot work with the nodes that it finds at its first start.
 pub async fn serve(
-    listener: TcpListener,
-    http: Option<TcpListener>,
-    options: Options,
-    stop: impl Future<Output = ()>,
-) -> anyhow::Result<()> {
-    let shared = Arc::new(Shared::new(options)?);
-    let mut connections = JoinSet::new();
+    Handover { listeners, knowledge, clients }: Handover,
+    mut options: Options,
+    order: impl Future<Output = Order>,
+) -> anyhow::Result<Option<Handover>> {
+    options.exits_on_refusal &= knowledge.is_none();
+    let shared = Arc::new(Shared::new(options, knowledge)?);
+    let resume = |client| Connection::resume(Arc::clone(&shared), client);
+    let mut connections = Connections::from_iter(clients.into_iter().map(resume));
+    let [redis, http] = [Role::Redis, Role::Http].map(|role| Acceptors::new(&listeners, role));
+    let (redis, http) = (redis?, http?);
     let background = async {
         tokio::select! {
             refusal = probes::run(&shared) => refusal,
@@ -107,44 +135,62 @@ pub async fn serve(
         }
     };
     tokio::pin!(background);
-    tokio::select! {
+    let order = tokio::select! {
         refusal = &mut background => return Err(refusal),
-        () = accept(&listener, &shared, &mut connections) => {}
-        () = stop => {}
+        never = accept(redis, &shared, &mut connections) => match never {},
+        order = order => order,
+    };
+    let listeners = (order == Order::Suspend).then_some(listeners);
+    if order == Order::Stop {
+        info!(clients = connections.len(), "the proxy stops after the requests in flight");
     }
-    drop(listener);
-    info!(clients = connections.len(), "the proxy stops after the requests in flight");
-    shared.stop();
+    shared.give(order);
+    let mut clients = Vec::new();
+    let all = async {
+        while let Some(ended) = connections.join_next().await {
+            clients.extend(log_panic(ended));
+        }
+    };
     // A request may need a failover, and its client some time to read the reply.
-    let all = async { while connections.join_next().await.is_some() {} };
     tokio::select! {
         _ = background => {}
         ended = timeout(2 * shared.options.timeout, all) => if ended.is_err() {
             warn!("the proxy closes the clients whose requests have not ended");
         },
     }
-    Ok(())
+    Ok(listeners.map(|listeners| Handover {
+        listeners,
+        knowledge: Some(shared.knowledge()),
+        clients,
+    }))
 }
 
-async fn accept(listener: &TcpListener, shared: &Arc<Shared>, connections: &mut JoinSet<()>) {
+async fn accept(
+    mut acceptors: Acceptors,
+    shared: &Arc<Shared>,
+    connections: &mut Connections,
+) -> std::convert::Infallible {
     loop {
+        let is_full = connections.len() >= shared.options.max_clients;
+        shared.is_full.store(is_full, Ordering::Relaxed);
         tokio::select! {
             biased;
-            Some(ended) = connections.join_next() => if let Err(error) = ended {
-                error!(%error, "a client's connection has panicked");
-            },
-            accepted = listener.accept() => match accepted {
-                Ok((socket, _)) if connections.len() >= shared.options.max_clients => {
-                    refuse(socket, "max number of clients reached (the proxy's --max-clients)");
+            Some(ended) = connections.join_next() => drop(log_panic(ended)),
+            accepted = acceptors.accept() => match accepted {
+                Ok(client) if is_full => {
+                    refuse(shared, client, "max number of clients reached (the proxy's --max-clients)");
                 }
-                Ok((socket, peer)) => match shared.refusal() {
-                    Some(reason) => refuse(socket, &reason),
-                    None => {
-                        connections.spawn(Connection::serve(Arc::clone(shared), socket, peer));
+                Ok(client) => match shared.refusal() {
+                    Some(reason) => refuse(shared, client, &reason),
+                    // Libraries retry after a closed connection, but many give up after an error.
+                    None if shared.nodes().is_down(shared.running_ms()) => {
+                        shared.metrics.refused.fetch_add(1, Ordering::Relaxed);
                     }
+                    None => _ = connections.spawn(Connection::serve(Arc::clone(shared), client)),
                 },
                 Err(error) => {
                     warn!(%error, "the proxy cannot accept a client");
+                    shared.is_full.store(true, Ordering::Relaxed);
                     sleep(ACCEPT_BACKOFF).await;
                 }
             },
@@ -152,7 +198,13 @@ async fn accept(listener: &TcpListener, shared: &Arc<Shared>, connections: &mut 
     }
 }
 
-fn refuse(socket: TcpStream, reason: &str) {
+fn log_panic(ended: Result<Option<SuspendedClient>, JoinError>) -> Option<SuspendedClient> {
+    ended.inspect_err(|error| error!(%error, "a client's connection has panicked")).ok()?
+}
+
+fn refuse(shared: &Shared, client: Accepted, reason: &str) {
+    shared.metrics.refused.fetch_add(1, Ordering::Relaxed);
     // The send buffer of a new socket accepts one line without blocking.
-    let _ = socket.into_std().and_then(|mut it| it.write(format!("-ERR {reason}\r\n").as_bytes()));
+    let _ =
+        SockRef::from(&client.into_plain().as_fd()).send(format!("-ERR {reason}\r\n").as_bytes());
 }

@@ -18,8 +18,8 @@ use tracing::debug;
 
 use crate::shared::{DIAL_TIMEOUT, Shared};
 
-/// A link, and the task that moves its bytes. Dropping it closes the link.
-type Running = (SharedLink, JoinSet<()>);
+/// A link, its other end, and the task that moves its bytes. Dropping it closes the link.
+type Running = (SharedLink, SocketAddr, JoinSet<()>);
 /// It is locked while the link is being opened.
 type Entry = Arc<tokio::sync::Mutex<Option<Running>>>;
 
@@ -37,18 +37,19 @@ impl Links {
         let takes_links = shared.nodes().takes_links(node);
         match takes_links {
             true => self.connect(shared, node).await?.open(client),
-            false => Ok(Box::pin(shared.dial(node)).await?.split()),
+            false => Ok(Box::pin(shared.dial(node, shared.location(node)?)).await?.split()),
         }
     }
 
-    /// Returns the link to a node. Opens a new one if the last has failed.
+    /// Returns the link to a node. Opens a new one if the last has failed, or the node has moved.
     pub(crate) async fn connect(&self, shared: &Shared, node: &Address) -> io::Result<SharedLink> {
         let entry = Arc::clone(self.entries().entry(node.clone()).or_default());
         let mut running = entry.lock().await;
-        if let Some((link, _)) = running.as_ref().filter(|(link, _)| !link.has_failed()) {
+        let at = shared.location(node)?;
+        if let Some((link, ..)) = running.as_ref().filter(|it| !it.0.has_failed() && it.1 == at) {
             return Ok(link.clone());
         }
-        Ok(running.insert(Box::pin(open_link(shared, node)).await?).0.clone())
+        Ok(running.insert(Box::pin(open_link(shared, node, at)).await?).0.clone())
     }
 
     /// Closes the link to a node that the proxy no longer uses.
@@ -62,8 +63,8 @@ impl Links {
 }
 
 /// Opens a link, and waits until it is [proven](SharedLink::is_proven).
-async fn open_link(shared: &Shared, node: &Address) -> io::Result<Running> {
-    let mut socket = shared.dial(node).await?;
+async fn open_link(shared: &Shared, node: &Address, at: SocketAddr) -> io::Result<Running> {
+    let mut socket = shared.dial(node, at).await?;
     let (link, node) = (SharedLink::new(Side::Proxy), node.clone());
     let handshake = async {
         socket.write_all(LINK_GREETING).await?;
@@ -91,5 +92,5 @@ async fn open_link(shared: &Shared, node: &Address) -> io::Result<Running> {
             debug!(%node, %error, "the link to a node has ended");
         }
     });
-    Ok((link, task))
+    Ok((link, at, task))
 }

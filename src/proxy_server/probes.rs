@@ -1,29 +1,25 @@
 //! Probes every known node on a connection of its own, and publishes the route that results.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use bytes::{Buf, BytesMut};
-use raftkv_proxy::protocol::{Greeting, Header, NodeReport, Notice};
 use raftkv_proxy::{Address, Move};
 use raftkv_storage::random::SplitMix64;
-use raftkv_support::tls::Stream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
+use crate::contact::{self, Lookups};
 use crate::shared::Shared;
 
 /// The time between probes varies, so that it cannot match the rhythm of a throttled node.
 const INTERVAL_MS_MIN: u64 = 50;
 const INTERVAL_MS_RANGE: u64 = 100;
-/// After a network fault, a new connection recovers sooner than TCP's retransmissions do.
-const RECONNECT_AFTER: Duration = Duration::from_secs(3);
 const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// The lack of a node that serves is logged after this time, and then at this interval.
 const OUTAGE_LOG_DELAY_MS: u64 = 2_000;
@@ -31,7 +27,6 @@ const OUTAGE_LOG_INTERVAL_MS: u64 = 30_000;
 /// The same for a member that has never answered.
 const UNREACHED_LOG_DELAY_MS: u64 = 5_000;
 const UNREACHED_LOG_INTERVAL_MS: u64 = 600_000;
-const REPORT_BYTES_MAX: usize = 1 << 20;
 
 /// Keeps a probe running for each node. Returns only if the nodes are refused at the start.
 pub(crate) async fn run(shared: &Arc<Shared>) -> anyhow::Error {
@@ -43,14 +38,14 @@ pub(crate) async fn run(shared: &Arc<Shared>) -> anyhow::Error {
         let addresses = Vec::from_iter(shared.nodes().addresses().cloned());
         for (address, task) in running.extract_if(.., |address, _| !addresses.contains(address)) {
             tokio::task::AbortHandle::abort(&task);
-            shared.links.close(&address);
+            shared.forget(&address);
         }
         while tasks.try_join_next().is_some() {}
         for address in addresses {
             let start = |address: &Address| tasks.spawn(probe(Arc::clone(shared), address.clone()));
             running.entry(address).or_insert_with_key(start);
         }
-        let (route, now_ms) = (Arc::clone(&shared.route.borrow()), shared.now_ms());
+        let (route, now_ms) = (Arc::clone(&shared.route.borrow()), shared.running_ms());
         if let Some(reason) = shared.refusal()
             && !has_served
             && shared.options.exits_on_refusal
@@ -81,8 +76,8 @@ pub(crate) async fn run(shared: &Arc<Shared>) -> anyhow::Error {
 }
 
 fn update(shared: &Shared) {
-    let mut nodes = shared.nodes();
-    let (change, route) = (nodes.update(shared.now_ms()), nodes.route());
+    let (now_ms, mut nodes) = (shared.running_ms(), shared.nodes());
+    let (change, route) = (nodes.update(now_ms), nodes.route());
     shared.commit_index.store(nodes.commit_index(), Ordering::Relaxed);
     let before = Arc::clone(&shared.route.borrow());
     if *route == *before {
@@ -107,17 +102,28 @@ fn update(shared: &Shared) {
 }
 
 async fn probe(shared: Arc<Shared>, address: Address) {
+    let lookups = Lookups::default();
+    tokio::select! {
+        biased;
+        never = contact::look_up(&shared, &address, &lookups) => match never {},
+        never = keep_contact(&shared, &address, &lookups) => match never {},
+    }
+}
+
+async fn keep_contact(shared: &Arc<Shared>, address: &Address, lookups: &Lookups) -> Infallible {
     let mut random = SplitMix64::new(u64::from(address.port) ^ shared.now_ms());
     let mut interval =
         || Duration::from_millis(INTERVAL_MS_MIN + random.next_u64() % INTERVAL_MS_RANGE);
+    let mut has_answered = false;
     loop {
-        let mut has_answered = false;
-        let Err(error) = converse(&shared, &address, &mut interval, &mut has_answered).await;
-        // A node also closes a connection that has no login, or that CLIENT KILL names.
-        if !has_answered && error.kind() != ErrorKind::WouldBlock {
-            let is_too_old = error.kind() == ErrorKind::Unsupported;
-            shared.nodes().note_failure(&address, error.to_string(), is_too_old, shared.now_ms());
-            update(&shared);
+        let Err(error) = converse(shared, address, lookups, &mut interval, &mut has_answered).await;
+        // A node also closes a connection that has no login, or that CLIENT KILL names. Whether one
+        // that is silent hangs depends on the delays of the others.
+        if !has_answered && error.kind() != ErrorKind::TimedOut {
+            let (is_too_old, now_ms) =
+                (error.kind() == ErrorKind::Unsupported, shared.running_ms());
+            shared.nodes().note_failure(address, error.to_string(), is_too_old, now_ms);
+            update(shared);
             sleep(interval()).await;
         } else {
             sleep(Duration::from_millis(1)).await;
@@ -125,65 +131,39 @@ async fn probe(shared: Arc<Shared>, address: Address) {
     }
 }
 
-/// Probes a node until the connection fails. [`ErrorKind::WouldBlock`] means that the node hangs.
+/// Probes a node until the connection fails, and follows its name to a better address.
 async fn converse(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     address: &Address,
+    lookups: &Lookups,
     interval: &mut impl FnMut() -> Duration,
     has_answered: &mut bool,
-) -> io::Result<std::convert::Infallible> {
-    shared.nodes().note_probe(address, shared.now_ms());
-    let mut stream = shared.dial(address).await?;
-    let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
-    Greeting::default().encode(&mut output);
+) -> io::Result<Infallible> {
+    shared.note_probe(address);
+    let mut contact = contact::find(shared, address, lookups, std::mem::take(has_answered)).await?;
     loop {
-        Header::Probe.encode(&mut output);
-        let exchange = async {
-            stream.write_all_buf(&mut output).await?;
-            stream.flush().await?;
-            read_report(&mut stream, &mut input).await
-        };
-        let report =
-            timeout(RECONNECT_AFTER, exchange).await.map_err(|_| ErrorKind::WouldBlock)??;
-        // Until its link works, the node counts as one that has not answered.
-        if report.takes_links {
-            let link = shared.links.connect(shared, address).await;
-            link.inspect_err(|_| *has_answered = false)?;
-        }
-        shared.nodes().note_report(address, report, shared.now_ms());
-        update(shared);
-        *has_answered = true;
-        // Reading meanwhile finds a killed node at once.
-        if timeout(interval(), stream.read_buf(&mut input)).await.is_ok() {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-        shared.nodes().note_probe(address, shared.now_ms());
-    }
-}
-
-async fn read_report(stream: &mut Stream, input: &mut BytesMut) -> io::Result<NodeReport> {
-    loop {
-        match Notice::parse(input) {
-            Ok(Some((Notice::Ready, length))) => input.advance(length),
-            Ok(Some((Notice::Report(report), length))) => {
-                input.advance(length);
-                return Ok(*report);
-            }
-            Ok(None) if input.len() < REPORT_BYTES_MAX => {
-                if stream.read_buf(input).await? == 0 {
-                    return Err(io::Error::other("it has closed the connection"));
+        let (at, id) = (contact.at, contact.report.node.clone());
+        let is_own = shared.nodes().is_own(&contact.report);
+        shared.locate(address, |it| it.note_answer(at, &id, is_own));
+        let probing = async {
+            loop {
+                // Until its link works, the node counts as one that has not answered.
+                if contact.report.takes_links {
+                    let link = shared.links.connect(shared, address).await;
+                    link.inspect_err(|_| *has_answered = false)?;
                 }
+                let (report, now_ms) = (std::mem::take(&mut contact.report), shared.running_ms());
+                shared.nodes().note_report(address, report, now_ms);
+                update(shared);
+                *has_answered = true;
+                contact.wait(interval()).await?;
+                shared.note_probe(address);
+                contact.probe(shared).await?;
             }
-            _ => return Err(unexpected(input)),
-        }
+        };
+        contact = tokio::select! {
+            failed = probing => return failed,
+            better = contact::find_better(shared, address, (at, &id)) => better,
+        };
     }
-}
-
-fn unexpected(input: &[u8]) -> io::Error {
-    let line = input.split(|byte| *byte == b'\r').next().unwrap_or_default();
-    let is_too_old = line.starts_with(b"-ERR unknown command") || line.starts_with(b"-NOAUTH");
-    let kind = if is_too_old { ErrorKind::Unsupported } else { ErrorKind::InvalidData };
-    let line = line[..line.len().min(200)].escape_ascii();
-    let advice = "name a node's Redis port, with rediss:// if it has TLS";
-    io::Error::new(kind, format!("it answers '{line}' ({advice})"))
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use raftkv_test_support::needs;
-use raftkv_test_support::process::client::{Resp, Value};
+use raftkv_test_support::process::client::{Resp, Value, http_get};
 use raftkv_test_support::process::{
     Permit, Process, assert_says, program, run_to_end, wait_for, wait_until,
 };
@@ -338,13 +338,15 @@ fn check_warns_of_an_address_that_the_certificate_lacks() {
 #[test]
 fn proxy_runs_from_its_file_and_gets_a_certificate_once_the_nodes_require_one() {
     let (mut site, port) = (Site::running("A"), port_range());
-    site.edit("out/proxy/proxy.toml", "127.0.0.1:6379", &port.to_string());
+    site.edit("out/proxy/proxy.toml", "localhost:6379", &port.to_string());
+    site.edit("out/proxy/proxy.toml", "localhost:6380", &(port + 1).to_string());
     let count = |site: &Site| {
         let mut command = site.command("proxy --timeout 60s --config out/proxy/proxy.toml");
         let _proxy = Process::spawn(command.stderr(Stdio::null()));
         let mut client = wait_for("the proxy", || Resp::connect(port).ok());
         let password = fs::read_to_string(site.path("out/certs/password")).unwrap();
         client.call(&["AUTH", password.trim()]).unwrap();
+        assert_eq!(http_get(port + 1, "/readyz").unwrap().0, 200);
         client.run("INCR count")
     };
     assert_eq!(count(&site), Value::Integer(1));

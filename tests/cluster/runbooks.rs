@@ -166,6 +166,7 @@ impl Rehearsal {
         let mut bash = Bash::start(&[
             ("RAFTKV_ELECTION_TIMEOUT_MS", "2000".into()),
             ("RAFTKV_PROXY_LISTEN", proxy),
+            ("RAFTKV_PROXY_HTTP_LISTEN", free_port().to_string()),
         ]);
         bash.run(SYSTEMCTL);
         Self { bash, replacements, _permit: permit }

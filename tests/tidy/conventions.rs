@@ -63,6 +63,7 @@ fn unsafe_code_is_confined_to_listed_files() {
         "src/lua/vm/stack.rs",
         "src/lua/vm/state.rs",
         "src/lua/vm/strings.rs",
+        "src/proxy_server/descriptor.rs",
         "storage/src/disk/fs/map.rs",
         "storage/src/disk/fs/sigbus.rs",
         "storage/src/keyspace/db/record.rs",

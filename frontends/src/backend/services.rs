@@ -18,6 +18,7 @@ use crate::services::access::{Access, AclLog};
 use crate::services::console::Tunnel;
 use crate::services::disruptions::Disruptions;
 use crate::services::metrics::Metrics;
+use crate::services::proxies::Proxies;
 use crate::services::script_monitor::ScriptMonitor;
 use crate::services::subscriptions::Directory;
 use crate::services::watchers::Watchers;
@@ -52,6 +53,7 @@ pub struct Services {
     pub sites: watch::Sender<Sites>,
     pub availability: watch::Sender<Availability>,
     pub disruptions: Arc<Disruptions>,
+    pub proxies: Arc<Proxies>,
 }
 
 impl Services {
@@ -75,6 +77,7 @@ impl Services {
             sites: watch::Sender::default(),
             availability: watch::Sender::default(),
             disruptions: Arc::default(),
+            proxies: Arc::default(),
         }
     }
 

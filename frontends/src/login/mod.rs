@@ -23,7 +23,7 @@ use tracing::{info, warn};
 use freshness::{Freshness, catch_up};
 
 use crate::backend::Backend;
-use crate::services::access::{Access, Event, InForce, Source};
+use crate::services::access::{Access, Event, InForce, ProxiedLogin, Source};
 
 /// How long a connection may stay without a login.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,6 +77,11 @@ pub(crate) struct Login {
     proxy: Option<IpAddr>,
     /// Set if the client or its proxy is on another host, although `peer` may not show that.
     is_remote: bool,
+    /// The secret of that proxy, and the password of the client's last login through it.
+    proxy_secret: Option<u128>,
+    proxied: Option<Arc<ProxiedLogin>>,
+    /// Set while a proxy repeats the session of an open connection.
+    pub(crate) is_restoring: bool,
     caller: Option<Arc<Caller>>,
     /// The [`Access::generation`] that `caller` reflects.
     generation: u64,
@@ -112,17 +117,46 @@ impl Login {
 
     /// Returns a copy, to be refreshed on its own.
     pub(crate) fn duplicate(&self) -> Self {
-        Self { caller: self.caller.clone(), is_accepted: false.into(), ..*self }
+        let (caller, proxied) = (self.caller.clone(), self.proxied.clone());
+        Self { caller, proxied, is_accepted: false.into(), ..*self }
     }
 
     pub(crate) fn reset(&mut self) {
         self.leader_term = None;
-        *self = Self { caller: None, generation: 0, is_accepted: false.into(), ..*self };
+        *self =
+            Self { caller: None, proxied: None, generation: 0, is_accepted: false.into(), ..*self };
     }
 
     /// Returns the state of a new client from the same place.
     pub(crate) fn fresh(&self) -> Self {
-        Self { proxy: self.proxy, is_remote: self.is_remote, ..Self::new(self.peer) }
+        let Self { proxy, is_remote, proxy_secret, is_restoring, .. } = *self;
+        Self { proxy, is_remote, proxy_secret, is_restoring, ..Self::new(self.peer) }
+    }
+
+    pub(crate) fn set_proxy_secret(&mut self, secret: Option<u128>) {
+        self.proxy_secret = secret;
+    }
+
+    /// Returns how the client has logged in, if it has sent a password through a proxy.
+    pub(crate) fn proxied(&self) -> Option<Arc<ProxiedLogin>> {
+        self.proxied.clone()
+    }
+
+    fn through_proxy(&self, password: Hash) -> Option<ProxiedLogin> {
+        Some(ProxiedLogin { password, secret: self.proxy_secret? })
+    }
+
+    /// Continues the login of an open connection whose password has been removed.
+    fn restore(
+        &self,
+        access: &Access,
+        users: &InForce,
+        user: &[u8],
+        password: Hash,
+    ) -> Option<Caller> {
+        let login = self.through_proxy(password).filter(|_| self.is_restoring)?;
+        let caller = Caller::without_password(&users.users, users.revision, user)?;
+        access.kept_logins.contains(&login.token(&caller)).then_some(caller)
     }
 
     /// Logs out, and treats the client as one on another host.
@@ -274,6 +308,8 @@ impl Login {
             let (generation, in_force) = (access.generation(), access.in_force()?);
             let (user, hash) = credentials.resolve(&in_force.users);
             let caller = login.attempt(access, &in_force, &user, Some(hash));
+            let caller = caller.or_else(|| login.restore(access, &in_force, &user, hash));
+            let caller = caller.map(|caller| (caller, hash));
             Some((generation, caller.ok_or((in_force.users.get(&user).is_some(), user, hash))))
         };
         wait_until_unlocked(access).await;
@@ -295,11 +331,12 @@ impl Login {
             let _ = catch_up(access, backend, Freshness::Preferred).await;
             (generation, result) = attempt(self).ok_or(LoginError::Loading)?;
         }
-        let caller =
+        let (caller, password) =
             result.map_err(|(exists, user, _)| self.fail(access, &user, exists, client()))?;
         access.throttle.refund(admission);
         self.generation = generation;
         self.set_caller(Some(caller));
+        self.proxied = self.through_proxy(password).map(Arc::new);
         Ok(())
     }
 

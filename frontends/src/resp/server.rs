@@ -32,9 +32,9 @@ use super::dispatch::direct;
 use super::link::{Halves, SharedLink};
 use super::options::Options;
 use super::session::Session;
-use super::shared::ServerState;
 use super::shared::registry::Client;
 use super::shared::tracking::Closing;
+use super::shared::{ServerState, old_logins};
 use crate::backend::command_request::{CommandOutcome, CommandRequest, Halt};
 use crate::backend::{Backend, SessionCalls, placement};
 use crate::login::Login;
@@ -174,6 +174,7 @@ impl Server {
             spawn("idle clients", |shared| {
                 boxed(async move { shared.client_limits.close_idle_clients(&shared.clients).await })
             });
+            spawn("old logins", |shared| boxed(async move { old_logins::announce(&shared).await }));
             spawn("idle cursors", |shared| {
                 boxed(async move { shared.cursors.close_idle_cursors().await })
             });

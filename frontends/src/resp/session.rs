@@ -117,6 +117,7 @@ impl Session {
         shared.enforce_users(client);
         let mut info = client.info();
         (info.caller, info.leader_term) = (self.login.caller().cloned(), self.login.leader_term);
+        info.proxied_login = self.login.proxied();
     }
 
     pub(super) fn cursor_owner(&self, index: &[u8]) -> Result<Owner, Reply> {

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::acl::Caller;
-use raftkv_storage::members::ClusterStatus;
+use raftkv_storage::members::{ClusterStatus, ProxyStatus};
 use raftkv_storage::types::{Index, Term};
 use serde::{Deserialize, Serialize};
 use tokio::io::DuplexStream;
@@ -74,6 +74,14 @@ pub struct NodeState {
     pub read_latency: Histogram,
     /// The node's memory, disk, backups and certificates.
     pub resources: Option<Resources>,
+    /// The first of the proxies that probe the node, and the number of all.
+    pub proxies: Vec<ProxyStatus>,
+    pub proxy_count: usize,
+}
+
+impl NodeState {
+    /// The page fetches the state several times a second.
+    pub const PROXIES_MAX: usize = 100;
 }
 
 /// The gauges of the console's overview. Times are relative, because a browser's clock may be off.

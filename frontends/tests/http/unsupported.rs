@@ -58,7 +58,7 @@ async fn body_of_a_request_that_takes_none_is_refused() {
     for (method, path, body) in [
         ("DELETE", "/kv/a", r#"{"version":99}"#),
         ("GET", "/kv", r#"{"prefix":"b"}"#),
-        ("POST", "/cluster/upgrade", r#"{"dry_run":true}"#),
+        ("POST", "/cluster/reset-clock", r#"{"dry_run":true}"#),
     ] {
         assert_response(&server.ask(request(method, path, &[], body)).await, "400", "no body");
     }

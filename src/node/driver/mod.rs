@@ -502,6 +502,9 @@ impl Driver {
         let mut state = console::state::collect(&self.replica, node, members, totals);
         let memory_bytes = self.shared.limits.node_memory_bytes();
         state.resources = Some(Resources::new(&self.shared.metrics, memory_bytes));
+        state.proxies = self.shared.proxies.list();
+        state.proxy_count = state.proxies.len();
+        state.proxies.truncate(NodeState::PROXIES_MAX);
         state.isolated = self.shared.host.network.is_isolated();
         state
     }

@@ -16,6 +16,7 @@ use raftkv_frontends::availability::Availability;
 use raftkv_frontends::backend::Services;
 use raftkv_frontends::disruptions::Disruptions;
 use raftkv_frontends::metrics::Metrics;
+use raftkv_frontends::proxies::Proxies;
 use raftkv_frontends::resp::check_command_name;
 use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::script_monitor::{DEFAULT_TIME_LIMIT_MS, ScriptMonitor};
@@ -105,6 +106,7 @@ pub(crate) struct NodeShared {
     pub(crate) sites: watch::Sender<Sites>,
     pub(crate) availability: watch::Sender<Availability>,
     pub(crate) disruptions: Arc<Disruptions>,
+    pub(crate) proxies: Arc<Proxies>,
     pub(crate) saves: Saves,
     pub(crate) backup_streams: backup::Streams,
     pub(crate) backup_schedule: backup::Schedule,
@@ -163,6 +165,7 @@ impl NodeShared {
             sites: watch::Sender::default(),
             availability: watch::Sender::new(availability),
             disruptions: Arc::default(),
+            proxies: Arc::default(),
             saves: Saves::new(),
             backup_streams: backup::Streams::new(),
             backup_schedule: backup::Schedule::default(),
@@ -193,6 +196,7 @@ impl NodeShared {
             sites: self.sites.clone(),
             availability: self.availability.clone(),
             disruptions: Arc::clone(&self.disruptions),
+            proxies: Arc::clone(&self.proxies),
         }
     }
 

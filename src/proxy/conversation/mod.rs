@@ -14,17 +14,20 @@
 //! - No command is sent again for a client that has left.
 
 mod moves;
+mod reload;
 mod replies;
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Index;
+use serde::{Deserialize, Serialize};
 
 use crate::nodes::Rank;
 use crate::protocol::{COMMANDS_MAX, Greeting, Header, SessionState};
 use crate::queue::{Command, Group, Kind, Queue, shrink};
 use crate::session::Session;
 use moves::MovePlan;
+pub use reload::Suspended;
 use replies::{Held, Reader};
 
 /// After a move, PUBSUB waits this long for the subscribers of all proxies to move too. Libraries
@@ -38,6 +41,9 @@ const LONG_WAIT_MS: u64 = 100;
 const GIVEN_UP_MS: u64 = 1_000;
 /// A node that has kept a blocking command for this long has served its client.
 const BLOCKED_MS: u64 = 200;
+/// A proxy that stops still serves a new client until it has been connected for this long. Such a
+/// client is about to send a login and a command, and would take the close for a refusal.
+const NEW_CLIENT_MS: u64 = 400;
 /// Replies may wait for the client up to this size, or up to that of its waiting commands. The
 /// latter lets a client send a whole pipeline before it reads.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
@@ -72,7 +78,7 @@ enum Stream {
     Failed,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Input {
     Open,
     /// The client has sent its last command without waiting. All commands run, up to the first
@@ -144,6 +150,11 @@ pub struct Conversation {
     /// Since when no node has had a leader.
     outage_ms: Option<u64>,
     plan: MovePlan,
+    /// Until when the client counts as new, and whether the proxy stops.
+    new_until_ms: u64,
+    is_stopping: bool,
+    /// Since when the proxy has waited to suspend the conversation for a reload.
+    suspending_ms: Option<u64>,
     /// The number of nodes in a row that have lacked the client's messages.
     gaps: u32,
     /// Whether the client lacks a reply, or the end of one, that it will never get.
@@ -180,6 +191,9 @@ impl Conversation {
             waiting_ms: None,
             outage_ms: None,
             plan: MovePlan::default(),
+            new_until_ms: now_ms + NEW_CLIENT_MS,
+            is_stopping: false,
+            suspending_ms: None,
             gaps: 0,
             is_cut: false,
             ending: None,
@@ -230,7 +244,7 @@ impl Conversation {
 
     /// Reports that the proxy reads no further commands, and ends after those that it has.
     pub fn stop(&mut self) {
-        self.input = self.input.max(Input::Stopping);
+        self.is_stopping = true;
     }
 
     /// Ends the conversation at once.
@@ -377,6 +391,11 @@ impl Conversation {
 
     /// Returns why the loss of the stream would end the conversation, if that is so.
     fn obstacle(&self) -> Option<&'static str> {
+        self.passing_obstacle().or_else(|| self.session.obstacle())
+    }
+
+    /// Returns the obstacle that ends with the current request or reply, if there is one.
+    fn passing_obstacle(&self) -> Option<&'static str> {
         let request = self.request.as_ref();
         let has_spilled = request.and_then(|it| it.held.as_ref()).is_some_and(|it| it.has_spilled);
         let is_unrepeatable = |it: &Request| {
@@ -388,7 +407,7 @@ impl Conversation {
         } else if request.is_some_and(is_unrepeatable) {
             Some("its command may have changed that node, and cannot be repeated")
         } else {
-            self.session.obstacle()
+            None
         }
     }
 
@@ -396,6 +415,9 @@ impl Conversation {
     /// should be recent. Call it after every event, and at [`Conversation::wake_at_ms`].
     pub fn advance(&mut self, commit_index: Index, now_ms: u64) -> StreamAction {
         self.waiting_ms = (!self.queue.is_empty()).then(|| self.waiting_ms.unwrap_or(now_ms));
+        if self.is_stopping && now_ms >= self.new_until_ms {
+            self.input = self.input.max(Input::Stopping);
+        }
         if self.is_congested() {
             self.plan.note_congestion(now_ms);
         }
@@ -448,6 +470,8 @@ impl Conversation {
         let times = [
             self.timeout_at_ms(),
             self.move_at_ms(),
+            self.is_stopping.then_some(self.new_until_ms),
+            self.suspend_at_ms(),
             request.map(|it| it.sent_ms + LONG_WAIT_MS),
             (self.served_streams > 1 && !self.queue.is_empty())
                 .then(|| self.opened_ms + SUBSCRIBERS_MOVE_MS),
@@ -458,7 +482,10 @@ impl Conversation {
     /// Returns when the client will have been without service for too long.
     fn timeout_at_ms(&self) -> Option<u64> {
         let since_ms = match self.is_up() {
-            true => self.outage_ms.zip(self.waiting_ms).map(|(outage, wait)| outage.max(wait)),
+            // A command that arrives after the outage has lasted that long does not wait at all.
+            true => self.outage_ms.zip(self.waiting_ms).map(|(outage, wait)| {
+                if wait >= outage + self.timeout_ms { outage } else { outage.max(wait) }
+            }),
             false => self.failing_ms,
         };
         Some(since_ms? + self.timeout_ms)
@@ -515,7 +542,7 @@ impl Conversation {
         let window = if is_present { self.window } else { self.before_waiting(self.window) };
         let Some(group) = self.queue.group(window) else { return };
         let is_moving = self.served_streams > 1 && now_ms < self.opened_ms + SUBSCRIBERS_MOVE_MS;
-        if group.whole.counts_subscribers && is_moving {
+        if group.whole.counts_subscribers && is_moving || self.suspending_ms.is_some() {
             return;
         }
         let id = group.whole.may_write.then(|| {

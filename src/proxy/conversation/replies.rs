@@ -6,11 +6,11 @@ use super::{
     Conversation, Ending, GIVEN_UP_MS, Input, LONG_WAIT_MS, OUTPUT_BYTES_MAX, Phase, Request,
     Stream,
 };
-use crate::cache::INVALIDATION;
 use crate::protocol::{
     COMMANDS_MAX, Malformed, MessagePosition, NOTICE_MARKER, Notice, SessionState,
 };
 use crate::queue::Kind;
+use crate::session::INVALIDATION;
 use crate::values::ValueScanner;
 
 /// A subscriber is disconnected once this many nodes in a row have lacked its messages.

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -134,6 +135,12 @@ impl Stream {
             let send = |mut socket: &Socket| session.write_tls(&mut socket);
             ready!(retry.poll(context, Poll::Pending, socket.get_ref(), send))?;
         }
+    }
+}
+
+impl AsFd for Stream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.tcp().as_fd()
     }
 }
 

@@ -392,6 +392,24 @@ pub struct ClusterStatus {
     /// The highest index that the log archive can restore, if any member has an archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived_index: Option<u64>,
+    /// The proxies that have probed the asked node in the last seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub proxies: Vec<ProxyStatus>,
+}
+
+/// A proxy, as it describes itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ProxyStatus {
+    /// The IP address from which it connects.
+    pub address: String,
+    /// The name of its host. Unknown for release 0.1.4.
+    pub host: Option<String>,
+    /// Its release.
+    pub version: String,
+    /// The highest feature level of that release.
+    pub supported_feature_level: u32,
+    /// Its open client connections. Unknown for release 0.1.4.
+    pub clients: Option<u64>,
 }
 
 /// One row of a [`ClusterStatus`].

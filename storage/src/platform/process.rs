@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::{FdFlags, fcntl_setfd};
 
 /// The unit of `ru_maxrss`, which POSIX leaves open.
 const MAXRSS_UNIT_BYTES: u64 = if cfg!(target_os = "macos") { 1 } else { 1024 };
@@ -98,6 +99,22 @@ pub trait Process {
         _timeout: Duration,
     ) -> io::Result<bool> {
         Ok(false)
+    }
+
+    /// Sets whether a descriptor stays open in a program that this process runs.
+    fn set_inheritable(&self, descriptor: BorrowedFd<'_>, is_inherited: bool) -> io::Result<()> {
+        let flags = if is_inherited { FdFlags::empty() } else { FdFlags::CLOEXEC };
+        Ok(fcntl_setfd(descriptor, flags)?)
+    }
+
+    /// Returns the name of this machine or container.
+    fn host_name(&self) -> String {
+        rustix::system::uname().nodename().to_string_lossy().into_owned()
+    }
+
+    /// Creates a file without a name that never reaches a disk, if the platform has such files.
+    fn memory_file(&self) -> Option<io::Result<std::fs::File>> {
+        None
     }
 
     /// Keeps the C library to one malloc arena, if it has that setting.

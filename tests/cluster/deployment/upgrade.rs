@@ -10,8 +10,10 @@ use std::time::Duration;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::load::{Load, Mix};
+use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{
-    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, program, run_to_end, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Port, assert_says, program, run_to_end, wait_for,
+    wait_until,
 };
 use raftkv_test_support::releases::Release;
 
@@ -113,6 +115,28 @@ fn assert_documents(cluster: &Cluster, formats: RangeInclusive<u8>, prefixes: &[
             assert_data(node, prefix, formats.clone());
         }
     }
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
+fn proxy_of_the_latest_release_serves_through_the_upgrade_and_is_not_left_behind() {
+    let old = Release::latest().program();
+    let mut cluster = start(std::slice::from_ref(&old));
+    cluster.nodes[0].wait_for_status("feature_level", Release::latest().level.0);
+    let seeds = [cluster.nodes[0].address(Port::Resp)];
+    let proxies = [old, program()].map(|it| Proxy::ready_with(&it, &seeds, &["--timeout=60s"]));
+    let mut clients = proxies.each_ref().map(Proxy::resp);
+    let mut count = || clients.each_mut().map(|client| client.say("INCR n"));
+    assert_eq!(count(), ["1", "2"]);
+    restart(&mut cluster, 0, program());
+    assert_eq!(count(), ["3", "4"]);
+    let (node, release) = (&cluster.nodes[0], FeatureLevel::PREVIOUS_RELEASE);
+    wait_until("the old proxy to be listed", || {
+        node.cli(&["cluster", "status"]).is_ok_and(|text| text.contains(release))
+    });
+    assert_says(&node.cli(&["cluster", "upgrade"]).unwrap_err(), &format!("127.0.0.1 ({release})"));
+    wait_for("the upgrade", || node.cli(&["cluster", "upgrade", "--ignore-proxies"]).ok());
+    assert_eq!(count(), ["5", "6"]);
 }
 
 #[test]

@@ -142,26 +142,21 @@ fn sigterm_finishes_the_requests_in_flight() {
     assert_eq!(node.say("LLEN jobs"), "1");
 }
 
-/// A monitor cannot move, so it shows whether the node has kept the link.
 #[test]
 fn paused_proxy_keeps_its_clients_and_gets_no_job_for_a_worker_that_has_left() {
     let cluster = Cluster::ready(1, &[]);
     let (proxy, node) = (cluster.proxy(&[]), &cluster.nodes[0]);
-    let [mut monitor, mut gone, mut worker] = [(); 3].map(|()| proxy.resp());
+    let [mut idle, mut gone, mut worker] = [(); 3].map(|()| proxy.resp());
     gone.send_line("BLPOP jobs 0");
     node.wait_for_blocked_clients(1);
     worker.send_line("BLPOP jobs 0");
     node.wait_for_blocked_clients(2);
-    check(&mut monitor, "MONITOR -> OK");
+    let id = idle.say("CLIENT ID");
     proxy.signal(Signal::STOP);
     drop(gone);
     node.wait_for_blocked_clients(0);
     assert_eq!(node.say("RPUSH jobs job"), "1");
     proxy.signal(Signal::CONT);
     assert_eq!(receive(&mut worker), "[jobs job]");
-    wait_until("the monitor to show the push", || {
-        let line = receive(&mut monitor);
-        assert_ne!(line, "closed");
-        line.contains("RPUSH")
-    });
+    assert_eq!(idle.say("CLIENT ID"), id, "a move would change the ID");
 }

@@ -3,6 +3,9 @@
 mod broken_links;
 mod failover;
 mod limits;
+mod logins;
+mod restarts;
+mod service;
 mod sharing;
 
 use raftkv_test_support::process::client::Resp;

@@ -43,6 +43,7 @@ const POLLS_PER_PIPELINE: u64 = 12;
 const POLLS_PER_BURST: u64 = 6;
 const POLLS_PER_DEPARTURE: u64 = 500;
 const POLLS_PER_SHORTAGE: u64 = 60;
+const POLLS_PER_RELOAD: u64 = 80;
 /// No client may be closed for a shortage of memory, or a pause in its reading, of this length.
 const SHORTAGE_MAX: u64 = 900 * MS;
 /// The size of an incomplete command, which exceeds what a connection may always hold.
@@ -65,6 +66,8 @@ pub(crate) struct Proxies {
     clients_leave: bool,
     /// Whether the clients of a proxy send single commands together, which may share a log entry.
     has_bursts: bool,
+    /// Whether conversations are suspended and continued, as in a reload.
+    has_reloads: bool,
     next_flood_at: Option<u64>,
 }
 
@@ -125,6 +128,8 @@ impl Proxies {
             polls_per_break: random.pick(&[8, 20, 60]),
             clients_leave: plan.seed % 100 == 63,
             has_bursts: plan.seed % 200 == 105,
+            has_reloads: plan.seed > 10_000 && plan.seed.is_multiple_of(3)
+                || plan.seed % 400 == 205,
             next_flood_at: (plan.seed % 100 == 69).then_some(flood::FLOOD_INTERVAL),
             random,
         }))
@@ -170,10 +175,7 @@ impl Proxies {
             probe(world, &mut proxy.nodes);
             let route = proxy.nodes.route();
             if *route != before {
-                proxy
-                    .connections
-                    .iter_mut()
-                    .for_each(|it| self.follow_route(world, it, (&before, route)));
+                proxy.connections.iter_mut().for_each(|it| self.follow_route(world, it, route));
             }
         }
         if world.chaos && proxy.connections.len() < CLIENTS_PER_PROXY {
@@ -207,11 +209,26 @@ impl Proxies {
             }
             self.open_stream(world, connection, proxy.nodes.route(), &mut proxy.links);
             self.poll_stream(world, connection, &proxy.nodes, memory);
+            self.reload(world, connection);
             self.write_client(world, connection, memory);
         }
         for ended in proxy.connections.extract_if(.., |it| it.conversation.ending().is_some()) {
             proxy.slots.release(ended.conversation.last_id());
             self.end_connection(world, ended);
+        }
+    }
+
+    fn reload(&mut self, world: &mut World, connection: &mut Connection) {
+        let (conversation, now_ms) = (&mut connection.conversation, world.now / MS);
+        if self.has_reloads && world.chaos && self.random.one_in(POLLS_PER_RELOAD) {
+            // An earlier start is a wait that has found the request in flight for too long.
+            conversation.prepare_to_suspend(now_ms.saturating_sub(self.random.pick(&[0, 1_000])));
+        }
+        if conversation.may_suspend(now_ms) && conversation.ending().is_none() {
+            *conversation =
+                Conversation::resume(conversation.suspend(now_ms), TIMEOUT / MS, now_ms);
+            connection.redial = Redial::resume(connection.redial.served_by());
+            self.close_stream(world, connection);
         }
     }
 
@@ -328,8 +345,8 @@ impl Proxies {
         }
     }
 
-    fn follow_route(&mut self, world: &mut World, it: &mut Connection, routes: (&Route, &Route)) {
-        if !it.redial.follow(&mut it.conversation, routes, world.now / MS) {
+    fn follow_route(&mut self, world: &mut World, it: &mut Connection, route: &Route) {
+        if !it.redial.follow(&mut it.conversation, route, world.now / MS) {
             self.close_stream(world, it);
         }
     }
@@ -379,6 +396,7 @@ fn probe(world: &World, nodes: &mut Nodes) {
             has_leader: status.leader.is_some(),
             is_leader: world.servers[at].leads(),
             is_ready: status.leader.is_some(),
+            is_full: false,
             commit_index: status.commit,
             takes_links: true,
             members: (0..world.servers.len()).map(address).map(|it| (it.host, it.port)).collect(),

@@ -34,6 +34,11 @@ function report(page, resources) {
   });
 }
 
+test("the proxy of raftkv dev is listed with its address, version and clients", async (t) => {
+  const page = await cluster.open(t, cluster.url("A"));
+  await gauge(page, "Proxies", /127\.0\.0\.1\s*\d+\.\d+\.\d+\s*0/);
+});
+
 test("a healthy cluster needs no action, until a resource nears its limit", async (t) => {
   const page = await cluster.open(t, cluster.url("C"));
   await gauge(page, "Disk", /\d [MGT]iB on node/);

@@ -32,6 +32,8 @@ fn rank(view: &ClusterStatus) -> impl Ord + use<> {
 pub(super) fn merge(views: &[ClusterStatus]) -> Option<ClusterStatus> {
     let best = views.iter().rev().max_by_key(|view| rank(view))?;
     let mut merged = best.clone();
+    // A node that has just started may not have been probed by all proxies.
+    merged.proxies.clone_from(&views.iter().max_by_key(|view| view.proxies.len())?.proxies);
     for member in &mut merged.members {
         let own = views.iter().find(|view| view.reported_by == member.id);
         if let Some(own) = own.and_then(|view| row(view, &member.id)) {

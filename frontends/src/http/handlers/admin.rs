@@ -6,7 +6,7 @@ use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use raftkv_storage::health::AdminAction;
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -21,6 +21,17 @@ use crate::http::shards;
 
 const BODY_BYTES_MAX: usize = 64 << 10;
 
+/// A refusal names this many proxies.
+const NAMED_PROXIES_MAX: usize = 10;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Upgrade {
+    /// Raises the level although proxies of an older release are connected.
+    #[serde(default)]
+    ignore_proxies: bool,
+}
+
 #[derive(Serialize, ToSchema)]
 struct Upgraded {
     feature_level: i64,
@@ -34,6 +45,7 @@ struct ClockReset {
 /// Raise the feature level
 #[utoipa::path(
     post, path = "/cluster/upgrade", tag = "cluster", operation_id = "upgrade_cluster",
+    request_body = Option<Upgrade>,
     responses(
         (status = 200, description = "The level in force", body = Upgraded),
         (status = 409, description = "`not_leader`, `refused`"),
@@ -46,8 +58,31 @@ pub(crate) async fn upgrade(
     Extension(requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
-    let feature_level = run_without_body(&app, &requester, request, AdminAction::Upgrade).await?;
+    let (uri, headers) = (request.uri().clone(), request.headers().clone());
+    let Upgrade { ignore_proxies } = read(&app, request, r#"{"ignore_proxies":true}"#).await?;
+    if !ignore_proxies {
+        check_proxies(&app)?;
+    }
+    let feature_level = run(&app, &requester, &uri, &headers, AdminAction::Upgrade).await?;
     ok(&Upgraded { feature_level })
+}
+
+/// Raising the level completes an upgrade, after which nodes of the next release may join. Those
+/// serve only proxies of this release or a later one.
+fn check_proxies(app: &App) -> Result<(), Failure> {
+    let (mut old, target) = (app.backend.services.proxies.list(), FeatureLevel::LATEST);
+    old.retain(|proxy| proxy.supported_feature_level < target.0);
+    if old.is_empty() || app.backend.store.feature_level() >= target {
+        return Ok(());
+    }
+    let names =
+        old.iter().take(NAMED_PROXIES_MAX).map(|it| format!("{} ({})", it.address, it.version));
+    Err(Failure::Refused(format!(
+        "cannot upgrade to feature level {target}, because {} of the proxies would be left behind: \
+         {}. Update them first, or pass --ignore-proxies",
+        old.len(),
+        Vec::from_iter(names).join(", ")
+    )))
 }
 
 /// Move log time back to the wall clock
@@ -146,7 +181,7 @@ pub(super) async fn read<T: DeserializeOwned>(
         Failure::TooLarge(limit) => Failure::OverLimit(format!("the body exceeds {limit} bytes")),
         failure => failure,
     })?;
-    let json = if received.bytes.is_empty() { b"{}" } else { &received.bytes[..] };
+    let json = if unsupported::is_empty(&received.bytes) { b"{}" } else { &received.bytes[..] };
     body::parse_object(json, example)
 }
 

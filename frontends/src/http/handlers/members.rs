@@ -33,7 +33,7 @@ const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn status(State(app): State<Arc<App>>, uri: Uri) -> Result<Response, Failure> {
     check_query(&app, &uri)?;
     let status = app.backend.admin.cluster_status().await.map_err(Failure::Store)?;
-    ok(&status)
+    ok(&ClusterStatus { proxies: app.backend.services.proxies.list(), ..status })
 }
 
 #[derive(Deserialize, ToSchema)]

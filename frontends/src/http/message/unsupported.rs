@@ -62,7 +62,12 @@ pub(crate) fn check_head(head: &Parts) -> Result<(), Failure> {
 
 /// Checks the body of a request that takes none. `advice` ends the error message.
 pub(crate) fn check_empty(body: &[u8], advice: &str) -> Result<(), Failure> {
-    if EMPTY_BODIES.contains(&body.trim_ascii()) { Ok(()) } else { Err(no_body(advice)) }
+    if is_empty(body) { Ok(()) } else { Err(no_body(advice)) }
+}
+
+/// Returns whether a body stands for none.
+pub(crate) fn is_empty(body: &[u8]) -> bool {
+    EMPTY_BODIES.contains(&body.trim_ascii())
 }
 
 fn no_body(advice: &str) -> Failure {

@@ -13,8 +13,8 @@ use super::{classify, client};
 use crate::backend::PeerOutcome;
 use crate::resp::errors::{self, Failure};
 use crate::resp::session::Session;
-use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
+use crate::resp::shared::{ServerState, old_logins};
 
 pub(super) const SUBCOMMANDS: [&str; 4] = ["pause", "unpause", "kill", "unblock"];
 
@@ -26,6 +26,9 @@ pub(super) async fn run(
     subcommand: &str,
     args: &[&[u8]],
 ) -> Outcome {
+    if subcommand == "kill" {
+        Box::pin(old_logins::revoke_everywhere(shared)).await;
+    }
     if !shared.is_standalone() && !session.is_standalone {
         return run_here(session, shared, me, subcommand, args).await;
     }
@@ -41,6 +44,9 @@ pub(super) async fn run(
 
 /// Runs the command that another member has received. See `SessionCalls::control_clients`.
 pub(in crate::resp) async fn run_for_peer(shared: &ServerState, args: &[&[u8]]) -> Reply {
+    if old_logins::run_for_peer(shared, args) {
+        return Reply::Integer(0);
+    }
     let command = classify::Command::new(lookup(b"client").expect("the table has CLIENT"), args);
     let subcommand = command.resolved.short_name();
     if command.check_arity(args).is_err() || !SUBCOMMANDS.contains(&subcommand) {
@@ -64,6 +70,9 @@ async fn run_here(
     subcommand: &str,
     args: &[&[u8]],
 ) -> Outcome {
+    if subcommand == "kill" {
+        shared.access.kept_logins.revoke();
+    }
     let outcome = client::run(session, shared, me, subcommand, args);
     if subcommand == "kill" {
         // A killed client's thread must cancel its blocking command before the reply.

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use raftkv_proxy::protocol::{Header, MessagePosition, Notice};
+use raftkv_proxy::protocol::{Header, MessagePosition, Notice, ProxyReport};
 
 use super::requests::word;
 use super::{Connection, InputBatch, Stop};
@@ -31,6 +31,10 @@ impl Connection<'_> {
             Ok(Some(Request::Array(_))) | Err(_) => 0,
         };
         self.header = Header::parse(&input[..length]);
+        if self.header == Some(Header::Probe) {
+            let (shared, client) = (self.context.shared, self.context.client);
+            shared.note_probe(client, ProxyReport::parse(&input[..length]));
+        }
         (self.part().bytes, self.stop) = (length, Stop::More);
         let Some(header @ Header::Run { commands, .. }) = self.header else { return false };
         self.batched_max = self.dispatcher.begin_proxied(header) as u64;
@@ -69,7 +73,8 @@ impl Connection<'_> {
         let mut wanted = match header {
             Header::Probe => {
                 let (shared, client) = (self.context.shared, self.context.client);
-                let report = Box::pin(shared.proxy_reports.make(&shared.backend, client)).await;
+                let mut report = Box::pin(shared.proxy_reports.make(&shared.backend, client)).await;
+                report.is_full = shared.clients.len() >= shared.options.max_connections;
                 self.socket.put_notice(&Notice::Report(Box::new(report)));
                 return Ok(Flow::Continue);
             }

@@ -66,9 +66,7 @@ impl Session {
     pub(in crate::resp) fn describe(&self, shared: &ServerState, client: &Client) -> SessionState {
         let (info, transaction) = (client.info().clone(), &self.transaction);
         let mode = self.caching.is_on().then(|| shared.tracking.mode(client.id)).flatten();
-        let is_local = self.is_monitor
-            || self.sync.is_configured
-            || transaction.watched_bytes() > WATCHED_BYTES_MAX;
+        let is_local = self.sync.is_configured || transaction.watched_bytes() > WATCHED_BYTES_MAX;
         let pushed = mode.as_ref().filter(|_| self.protocol == Protocol::Resp3);
         let flags = [
             (self.is_open(), SessionState::IS_OPEN),
@@ -115,6 +113,7 @@ impl Session {
         }
         script.select(self.db);
         tracking.into_iter().for_each(|mode| script.add_tracking(mode));
+        script.add_if(self.is_monitor, &["MONITOR"]);
         script.add_if(self.reply_mode == ReplyMode::Off, &["CLIENT", "REPLY", "OFF"]);
         script
     }

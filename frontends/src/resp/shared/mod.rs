@@ -26,6 +26,7 @@ pub(super) mod linger;
 pub(super) mod mailbox;
 pub(super) mod monitors;
 mod notifier;
+pub(super) mod old_logins;
 mod pacer;
 pub(super) mod parameters;
 pub(super) mod pause;
@@ -41,6 +42,7 @@ pub(super) mod tracking;
 use std::sync::Arc;
 use std::time::Instant;
 
+use raftkv_proxy::protocol::ProxyReport;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::outcome::{Error, Unavailable};
 
@@ -215,6 +217,14 @@ impl ServerState {
     pub(super) fn own_slot(&self, slot: u16) -> u16 {
         let foreign = self.backend.services.shards.as_ref().filter(|shards| !shards.owns(slot));
         foreign.map_or(slot, |shards| *shards.own.slots().start())
+    }
+
+    #[cold]
+    pub(super) fn note_probe(&self, client: &Client, report: Option<ProxyReport>) {
+        // On a link, the client's own address is only a claim.
+        if let Some(address) = client.info().proxy.or_else(|| client.peer.parse().ok()) {
+            self.backend.services.proxies.note_probe(address.ip(), report);
+        }
     }
 
     /// Applies the users in force to a client whose published login is outdated.

@@ -46,6 +46,7 @@ impl Reports {
             has_leader: group.cluster.leader.is_some() && !cluster.loading,
             is_leader: cluster.role == Role::Leader,
             is_ready: is_ready && !client.is_stopping(),
+            is_full: false,
             commit_index,
             takes_links: true,
             members: group.members().map(|it| (it.resp_host.clone(), it.resp_port)).collect(),

@@ -22,6 +22,7 @@ use super::client_limits::IdleTime;
 use super::mailbox::{Frame, Mailbox, OutputLimit};
 use super::push::{Pool, Pushes};
 use crate::resp::codec::encode::Protocol;
+use crate::services::access::ProxiedLogin;
 use crate::services::metrics::Counter;
 use crate::services::subscriptions::Topic;
 
@@ -79,6 +80,10 @@ impl Registry {
     /// while to unregister it.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
         self.lock().values().filter(|client| !client.is_killed()).cloned().collect()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.lock().len()
     }
 
     pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
@@ -164,6 +169,8 @@ pub(crate) struct ClientInfo {
     pub(crate) db: DbIndex,
     /// The login, if any. It names the current user.
     pub(crate) caller: Option<Arc<Caller>>,
+    /// How a client of a proxy has logged in.
+    pub(crate) proxied_login: Option<Arc<ProxiedLogin>>,
     /// A value of `caller`, and the same login after a later change of its user. An idle connection
     /// does not refresh its login, but is still sent key names.
     pub(super) refreshed: Option<(Arc<Caller>, Caller)>,
@@ -219,6 +226,7 @@ impl Default for ClientInfo {
             proxy: None,
             db: DbIndex::ZERO,
             caller: None,
+            proxied_login: None,
             refreshed: None,
             leader_term: None,
             subscriptions: Default::default(),

@@ -9,6 +9,7 @@
 
 mod dialects;
 mod file;
+mod kept_logins;
 mod log;
 mod protection;
 mod seeds;
@@ -29,6 +30,8 @@ use crate::cluster::{Cluster, Role};
 pub(crate) use dialects::{is_foreign_command, parse_rules};
 pub use file::{FileError, NameCheck};
 pub(crate) use file::{line, log_deleted_users};
+use kept_logins::KeptLogins;
+pub(crate) use kept_logins::{LoginToken, ProxiedLogin};
 pub(crate) use log::Clients;
 pub use log::{AclLog, Event};
 pub use protection::Protection;
@@ -86,6 +89,7 @@ pub struct Access {
     pub(crate) is_protected: bool,
     pub(crate) log: Arc<AclLog>,
     pub(crate) throttle: Throttle,
+    pub(crate) kept_logins: KeptLogins,
     pub(crate) token: Option<Token>,
 }
 
@@ -157,6 +161,7 @@ impl Default for Access {
             is_protected: false,
             log: Arc::default(),
             throttle: Throttle::default(),
+            kept_logins: KeptLogins::default(),
             token: None,
         }
     }

@@ -101,9 +101,14 @@ pub(crate) enum Change {
         /// The new leader [default: the most up-to-date voter]
         id: Option<NodeId>,
     },
-    /// Raise the cluster feature level. Every node must run the new version, and none can be
-    /// downgraded afterwards
-    Upgrade,
+    /// Raise the cluster feature level. Every node and proxy must run the new version, and no node
+    /// can be downgraded afterwards
+    Upgrade {
+        /// Raise it although proxies of an older release are connected. The next release will not
+        /// serve them
+        #[arg(long)]
+        ignore_proxies: bool,
+    },
     /// Move log time, which expires keys, back to the wall clocks. TTLs are kept
     ResetClock,
     /// Skip a command that panics, when the alarm apply_halted asks for it
@@ -163,7 +168,7 @@ impl Change {
         match self {
             Self::Remove { id } | Self::Promote { id } => Some(id),
             Self::TransferLeader { id } => id,
-            Self::Upgrade | Self::ResetClock | Self::SkipEntry { .. } => None,
+            Self::Upgrade { .. } | Self::ResetClock | Self::SkipEntry { .. } => None,
         }
     }
 
@@ -171,7 +176,7 @@ impl Change {
         let node = self.node();
         let id = node.as_ref().map(NodeId::as_str);
         match (self, Scope::find(endpoint, shard, id.as_slice()).await?) {
-            (Self::Upgrade, Scope::All(deployment)) => upgrade_all(&deployment).await,
+            (Self::Upgrade { .. }, Scope::All(deployment)) => upgrade_all(self, &deployment).await,
             (_, scope) => self.send(&scope.single()?).await,
         }
     }
@@ -181,11 +186,12 @@ impl Change {
             Self::Remove { .. } => ("/cluster/remove", "changed"),
             Self::Promote { .. } => ("/cluster/promote", "changed"),
             Self::TransferLeader { .. } => ("/cluster/transfer-leader", "changed"),
-            Self::Upgrade => ("/cluster/upgrade", "feature_level"),
+            Self::Upgrade { .. } => ("/cluster/upgrade", "feature_level"),
             Self::ResetClock => ("/cluster/reset-clock", "moved_back_ms"),
             Self::SkipEntry { .. } => ("/cluster/skip-entry", "skipped_index"),
         };
         let body = match self {
+            Self::Upgrade { ignore_proxies: true } => json!({ "ignore_proxies": true }),
             Self::SkipEntry { index } => json!({ "index": index }),
             _ => self.node().map_or(Value::Null, |id| json!({ "id": id.as_str() })),
         };
@@ -202,7 +208,9 @@ impl Change {
                 Some(leader) => format!("node {leader} is {now} the leader"),
                 None => "leadership was transferred".to_owned(),
             },
-            Self::Upgrade => format!("the cluster is at feature level {}", answer.feature_level),
+            Self::Upgrade { .. } => {
+                format!("the cluster is at feature level {}", answer.feature_level)
+            }
             Self::ResetClock => format!("log time moved back by {} ms", answer.moved_back_ms),
             Self::SkipEntry { index } => {
                 format!("skipped the command that panics in entry {index}")
@@ -212,12 +220,12 @@ impl Change {
 }
 
 /// Upgrades the shards in order, if all are reachable. The result has the lowest of their levels.
-async fn upgrade_all(deployment: &Deployment) -> anyhow::Result<Value> {
+async fn upgrade_all(upgrade: Change, deployment: &Deployment) -> anyhow::Result<Value> {
     let (mut shards, mut levels) = (Vec::new(), Vec::new());
     for (shard, node) in deployment.own.all().zip(deployment.endpoints().await?) {
         let stopped =
             || format!("the upgrade stopped at {shard}, and repeating it continues there");
-        let mut answer = Change::Upgrade.send(&node).await.with_context(stopped)?;
+        let mut answer = upgrade.send(&node).await.with_context(stopped)?;
         levels.push(decode_change(&answer).with_context(stopped)?.feature_level);
         answer["shard"] = shard.index().into();
         shards.push(answer);

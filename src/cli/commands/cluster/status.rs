@@ -14,7 +14,7 @@ use raftkv_frontends::http::ShardMember;
 use raftkv_frontends::verdict::Verdict;
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::slots::Shard;
-use raftkv_storage::members::{ClusterStatus, MemberStatus};
+use raftkv_storage::members::{ClusterStatus, MemberStatus, ProxyStatus};
 use raftkv_storage::timeline::{Purpose, TimelineStatus};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -260,7 +260,6 @@ fn render_timeline(timeline: &TimelineStatus) -> String {
 
 fn render(status: &ClusterStatus) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING);
     let has_sites = status.members.iter().any(|member| member.site.is_some());
     let columns = if has_sites { 12 } else { 10 };
     let header = [
@@ -279,11 +278,8 @@ fn render(status: &ClusterStatus) -> String {
     ];
     table.set_header(header.into_iter().take(columns));
     table.add_rows(status.members.iter().map(|member| row(member).into_iter().take(columns)));
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
-    }
     let cluster = printable(status.cluster.as_deref().unwrap_or(UNKNOWN));
-    let mut text = format!("{}\n\ncluster {cluster}, term {}", table.trim_fmt(), status.term);
+    let mut text = format!("{}\n\ncluster {cluster}, term {}", render_table(table), status.term);
     // A restarted node knows the commit index and feature level only once it has a leader.
     if status.leader.is_some() {
         let (index, level) = (status.commit_index, status.feature_level);
@@ -297,7 +293,30 @@ fn render(status: &ClusterStatus) -> String {
     for member in status.members.iter().filter(|member| member.awaits_promotion) {
         text += &format!("\nnode {} will be promoted when it has caught up", printable(&member.id));
     }
+    if !status.proxies.is_empty() {
+        text += &format!("\n\n{}", render_proxies(&status.proxies));
+    }
     text
+}
+
+fn render_table(mut table: Table) -> String {
+    table.load_style(presets::NOTHING);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt()
+}
+
+fn render_proxies(proxies: &[ProxyStatus]) -> String {
+    let mut table = Table::new();
+    table.set_header(["PROXY", "ADDRESS", "VERSION", "CLIENTS"]);
+    for ProxyStatus { host, address, version, clients, .. } in proxies {
+        let clients = clients.map_or_else(|| UNKNOWN.to_owned(), |count| count.to_string());
+        table.add_row(
+            [host.as_deref().unwrap_or(UNKNOWN), address, version, &clients].map(printable),
+        );
+    }
+    render_table(table)
 }
 
 fn render_tolerance(status: &ClusterStatus) -> String {

@@ -53,7 +53,8 @@ pub(super) async fn wait_until_ready(groups: &[Elected]) {
 pub(super) async fn announce(groups: &[Elected], security: &Security, app: Option<SocketAddr>) {
     let [resp, http, _] = &groups[0].addresses;
     let nodes = Vec::from_iter(groups.iter().map(|group| security.endpoint(&group.addresses[1])));
-    let upgrade = || try_join_all(nodes.iter().map(|node| Change::Upgrade.send(node)));
+    let change = Change::Upgrade { ignore_proxies: true };
+    let upgrade = || try_join_all(nodes.iter().map(|node| change.send(node)));
     let is_denied = |error: &anyhow::Error| {
         error.downcast_ref().is_some_and(api_client::Error::is_about_access)
     };

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::net::SocketAddr;
 
-use raftkv_proxy_server::{Address, Options, serve};
+use raftkv_proxy_server::{Address, Handover, Listener, Options, serve};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -32,8 +32,9 @@ pub(super) fn spawn(
         ..Options::new(nodes.map(seed).collect())
     };
     let address = listener.local_addr()?;
+    let start = Handover::new(vec![Listener::new(listener)?]);
     tokio::spawn(async move {
-        if let Err(error) = Box::pin(serve(listener, None, options, pending())).await {
+        if let Err(error) = Box::pin(serve(start, options, pending())).await {
             print_line(format_args!("the proxy at {address} has stopped: {error:#}"));
         }
     });

@@ -118,14 +118,14 @@ pub(super) fn proxy_file(cluster: &Cluster) -> String {
         r#"# Each key is a flag of `raftkv proxy`, which runs on the host of each application.
 
 # The application connects here without TLS, and logs in as it would on a node.
-listen = "127.0.0.1:6379"
+listen = "localhost:6379"
 
 # The proxy needs one of these nodes at its start, and learns the others from it.
 nodes = {nodes}
 tls-ca-cert-file = {ca}
 
 # The address for /livez, /readyz and /metrics.
-# http-listen = "127.0.0.1:6380"
+http-listen = "localhost:6380"
 "#
     )
 }

@@ -79,7 +79,9 @@ pub const REPLIES_UNAVAILABLE: Reply =
 pub const NOT_RUN: Reply = Reply::Error(Cow::Borrowed(b"ERR the fenced request has not run"));
 
 /// Identifies one transmission of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct DedupId {
     /// A random number, chosen when the sending node starts.
     pub session: u64,

@@ -69,6 +69,12 @@ impl Caller {
         &self.account.user
     }
 
+    /// Returns a number that differs from that of every deleted user of the same name.
+    #[must_use]
+    pub fn incarnation(&self) -> u64 {
+        self.account.incarnation
+    }
+
     /// Returns whether both are one user, which was not deleted and created again in between.
     #[must_use]
     pub fn is_same_user(&self, other: &Self) -> bool {

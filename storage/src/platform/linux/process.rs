@@ -59,6 +59,11 @@ impl Process for Linux {
         Ok(true)
     }
 
+    fn memory_file(&self) -> Option<io::Result<std::fs::File>> {
+        let created = rustix::fs::memfd_create("raftkv", rustix::fs::MemfdFlags::CLOEXEC);
+        Some(created.map(Into::into).map_err(Into::into))
+    }
+
     fn program(&self) -> Option<PathBuf> {
         Some(PathBuf::from("/proc/self/exe")).filter(|link| link.exists())
     }

@@ -65,6 +65,22 @@ impl Proxy {
         proxy
     }
 
+    /// Like [`Proxy::ready`], with another program than the one under test.
+    pub fn ready_with(program: &str, nodes: &[impl ToString], extra: &[&str]) -> Self {
+        let enter = ["sh", "-c", r#"shift; exec "$0" "$@""#, program].map(String::from).to_vec();
+        let proxy = Self::start_on(&Host { enter, ..Host::default() }, nodes, extra);
+        proxy.wait_for_readiness(true);
+        proxy
+    }
+
+    /// Sends SIGHUP, and waits until the next program runs.
+    pub fn reload(&self) {
+        let reloads = || self.log().matches("the proxy has reloaded").count();
+        let before = reloads();
+        self.signal(Signal::HUP);
+        wait_until("the reload", || reloads() > before);
+    }
+
     /// Connects a Redis client.
     pub fn resp(&self) -> Resp {
         Resp::connect(self.address).unwrap()

@@ -13,6 +13,8 @@ import { ApiError } from "./errors.js";
  * @typedef {{index: number, term: number, command: string, key?: string, more: boolean,
  *   bytes: number}} Entry
  * @typedef {{time_us: number, level: string, fields: Record<string, string>}} LogLine
+ * @typedef {{address: string, host: string | null, version: string,
+ *   clients: number | null}} ProxyStatus
  * @typedef {{bounds_ns: number[], counts: number[]}} Histogram
  * @typedef {{node_memory_bytes: number, disk_available_bytes: number | null,
  *   disk_total_bytes: number | null, backup_age_s: number | null, archive_lag_ms: number | null,
@@ -24,7 +26,8 @@ import { ApiError } from "./errors.js";
  *   maxmemory: number, alarms: string[], events: LogLine[], isolated: boolean,
  *   active_peers: string[], commands: number, write_latency: Histogram,
  *   used_memory_cache?: number, cache_keys?: number, cache_prefixes?: string,
- *   cache_databases?: string, read_latency: Histogram, resources?: Resources | null}} State
+ *   cache_databases?: string, read_latency: Histogram, resources?: Resources | null,
+ *   proxies?: ProxyStatus[], proxy_count?: number}} State
  */
 /**
  * @typedef {object} Node

@@ -42,6 +42,7 @@ impl Dispatcher<'_> {
         }
         client.set_proxied(greeting.shows_cluster);
         self.session.is_standalone = true;
+        self.session.login.set_proxy_secret(greeting.secret);
         if greeting.is_remote {
             self.session.login.restart_as_remote();
             self.session.refresh_login(shared, client);
@@ -62,6 +63,7 @@ impl Dispatcher<'_> {
     pub(crate) fn begin_proxied(&mut self, header: Header) -> usize {
         let shared = self.context.shared;
         self.session.refresh_login(shared, self.context.client);
+        self.session.login.is_restoring = matches!(header, Header::Restore { .. });
         self.begin_requests();
         self.executor.end_pipeline();
         let request = self.executor.proxied().expect("the connection is a proxy's");

@@ -1,4 +1,4 @@
-// The Cluster view: the verdict, resources, members, the cache, alarms, charts and recent events.
+// The Cluster view: the verdict, resources, members, proxies, the cache, alarms, charts and events.
 
 import { formatSize } from "../bytes.js";
 import { card, html, patch, table } from "../dom.js";
@@ -29,6 +29,8 @@ export function clusterView(nodes, ended) {
   const members = html("div", { class: "scroll", tabindex: 0 });
   const alarms = html("div", { role: "alert" });
   const alarmsCard = card("Alarms", alarms);
+  const proxies = html("div", { class: "scroll", tabindex: 0 });
+  const proxiesCard = card("Proxies", proxies);
   const cache = html("div", { class: "scroll", tabindex: 0 });
   const cacheCard = card("Cache", cache);
   const update = () => {
@@ -41,6 +43,8 @@ export function clusterView(nodes, ended) {
     patch(members, table(["Node", ...site, ...HEADINGS, "Redis", "HTTP", "Version"], rows));
     patch(alarms, ...nodes.troubles().map((text) => html("p", { class: `notice ${tone}` }, text)));
     alarmsCard.hidden = !alarms.hasChildNodes();
+    patch(proxies, ...proxyTable(nodes));
+    proxiesCard.hidden = !proxies.hasChildNodes();
     patch(cache, cacheTable(nodes));
     cacheCard.hidden = !cache.hasChildNodes();
     details.hidden = tone === "muted";
@@ -59,6 +63,7 @@ export function clusterView(nodes, ended) {
     resources,
     alarmsCard,
     card("Members", members),
+    proxiesCard,
     cacheCard,
     html("div", { class: "columns" }, ...charts(nodes, ended)),
     card("Recent events", events.element),
@@ -99,6 +104,28 @@ function gaugeCard({ name, value, detail, fraction, tone }) {
   const meter = { class: tone, value: fraction?.toFixed(2), role: "meter", "aria-label": name };
   const bar = fraction !== undefined && html("progress", meter);
   return card(name, html("b", { class: tone }, value), bar, html("small", {}, detail));
+}
+
+/**
+ * Returns the proxies of the node that knows the most. Each proxy probes all nodes.
+ * @param {Nodes} nodes
+ * @returns {Child[]}
+ */
+function proxyTable(nodes) {
+  const states = nodes.live().map(({ state }) => state);
+  const [state] = states.sort((one, other) => (other.proxy_count ?? 0) - (one.proxy_count ?? 0));
+  const rows = (state?.proxies ?? []).map(({ host, address, version, clients }) => [
+    host ?? UNKNOWN,
+    address,
+    version,
+    clients?.toLocaleString() ?? UNKNOWN,
+  ]);
+  if (rows.length === 0) return [];
+  const more = (state.proxy_count ?? 0) - rows.length;
+  return [
+    table(["Host", "Address", "Version", "Clients"], rows),
+    more > 0 && html("p", { class: "muted" }, `raftkv cluster status lists ${more} more.`),
+  ];
 }
 
 /**

@@ -2,29 +2,35 @@
 //!
 //! A command's duration says nothing about its node, because commands may block. A needless move is
 //! safe, so a node is given up quickly, but only if another one answers.
+//!
+//! All times here are those of a [`RunningClock`].
+
+mod delays;
+mod locator;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::{ClusterId, Index};
+use serde::{Deserialize, Serialize};
 
 use crate::protocol::NodeReport;
+use delays::Delays;
+pub use delays::RunningClock;
+pub use locator::Locator;
 
-/// A node hangs if a probe takes this long, and this many times its usual latency.
-const HANG_MS: u64 = 500;
-const HANG_LATENCIES: u64 = 4;
-/// A node is slow from this latency above three times the lowest, and recovers below half of that.
-const SLOW_MARGIN_MS: u64 = 50;
 /// A new cluster raises its feature level within this time.
 const REFUSAL_DELAY_MS: u64 = 1_000;
 /// A former member's cluster is not a restored one, if both clusters have served for this long.
 const FOREIGN_AFTER_MS: u64 = 2_000;
 /// The most addresses that are learned from a report. It is twice the limit of members.
 const MEMBERS_MAX: usize = 128;
+/// The rating of a node of the proxy's cluster that has a leader.
+const SERVING: u8 = 3;
 
 /// The Redis address of a node.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Address {
     /// A name, or an IP address without brackets.
     pub host: String,
@@ -89,6 +95,15 @@ pub struct Move {
     pub reason: String,
 }
 
+/// What a proxy has learned about its cluster, and keeps through a reload.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct KnownNodes {
+    seeds: Vec<Address>,
+    cluster: Option<u128>,
+    members: Vec<Address>,
+    foreign: Vec<Address>,
+}
+
 #[derive(Debug, Default)]
 struct Node {
     /// The last report, unless the node has failed since.
@@ -96,11 +111,7 @@ struct Node {
     failure: Option<String>,
     /// Why the proxy cannot use such a node at all, and since when.
     refusal: Option<(String, u64)>,
-    /// When the unanswered probe was sent.
-    asked_ms: Option<u64>,
-    /// The moving average of the probes' round trips.
-    latency_ms: u64,
-    is_slow: bool,
+    delays: Delays,
     /// Whether it has ever been in the proxy's cluster.
     was_member: bool,
     /// Since when it has served another cluster beside the proxy's.
@@ -111,18 +122,13 @@ struct Node {
 
 impl Node {
     /// Returns whether its first probe may still be answered.
-    fn is_awaited(&self, now_ms: u64) -> bool {
-        self.report.is_none() && self.failure.is_none() && !self.hangs(now_ms)
-    }
-
-    fn hangs(&self, now_ms: u64) -> bool {
-        let limit_ms = HANG_MS.max(HANG_LATENCIES * self.latency_ms);
-        self.asked_ms.is_some_and(|asked_ms| now_ms - asked_ms > limit_ms)
+    fn is_awaited(&self) -> bool {
+        self.report.is_none() && self.failure.is_none() && !self.delays.hangs
     }
 
     /// Returns the last report, if the node answers and the proxy can work with it.
-    fn answer(&self, now_ms: u64) -> Option<&NodeReport> {
-        self.report.as_ref().filter(|_| self.refusal.is_none() && !self.hangs(now_ms))
+    fn answer(&self) -> Option<&NodeReport> {
+        self.report.as_ref().filter(|_| self.refusal.is_none() && !self.delays.hangs)
     }
 }
 
@@ -138,6 +144,8 @@ pub struct Nodes {
     commit_index: Index,
     /// When a node of the cluster could last serve.
     served_ms: u64,
+    /// Whether a node that serves is ready, and has room for a further client.
+    takes_clients: bool,
     timeout_ms: u64,
 }
 
@@ -146,8 +154,84 @@ impl Nodes {
     #[must_use]
     pub fn new(seeds: Vec<Address>, timeout_ms: u64) -> Self {
         let nodes = seeds.iter().map(|seed| (seed.clone(), Node::default())).collect();
-        let (members, route) = Default::default();
-        Self { seeds, members, nodes, route, commit_index: 0, served_ms: 0, timeout_ms }
+        let (members, route, takes_clients) = Default::default();
+        Self {
+            seeds,
+            members,
+            nodes,
+            route,
+            commit_index: 0,
+            served_ms: 0,
+            takes_clients,
+            timeout_ms,
+        }
+    }
+
+    #[must_use]
+    pub fn known(&self) -> KnownNodes {
+        let foreign = self.nodes.iter().filter(|(_, node)| node.is_foreign);
+        KnownNodes {
+            seeds: self.seeds.clone(),
+            cluster: self.route.cluster.map(|id| id.0),
+            members: self.members.clone(),
+            foreign: foreign.map(|(address, _)| address.clone()).collect(),
+        }
+    }
+
+    /// Continues with the cluster of the proxy before a reload, unless the seeds have changed.
+    pub fn resume(&mut self, known: KnownNodes) {
+        if known.seeds == self.seeds {
+            self.route.cluster = known.cluster.map(ClusterId);
+            self.learn(known.members.into_iter().map(|it| (it.host, it.port)).collect());
+            self.nodes.iter_mut().for_each(|(at, it)| it.is_foreign = known.foreign.contains(at));
+        }
+    }
+
+    /// Returns the number of members, as far as it is known.
+    #[must_use]
+    pub fn members(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Returns whether a node would serve a new client.
+    #[must_use]
+    pub fn takes_clients(&self) -> bool {
+        self.takes_clients
+    }
+
+    /// Returns whether no node has served for the timeout. A new client is then turned away.
+    #[must_use]
+    pub fn is_down(&self, now_ms: u64) -> bool {
+        self.route.serving == 0 && now_ms - self.served_ms >= self.timeout_ms
+    }
+
+    /// Returns whether a report is from the route's cluster.
+    #[must_use]
+    pub fn is_own(&self, report: &NodeReport) -> bool {
+        self.route.cluster.is_none_or(|id| cluster_of(report) == Some(id))
+    }
+
+    /// Rates a report, for the choice among the addresses of one name. Higher is better.
+    #[must_use]
+    pub fn rate(&self, report: &NodeReport, now_ms: u64) -> u8 {
+        match (self.is_own(report), report.has_leader) {
+            (true, true) => SERVING,
+            (false, true) if self.is_down(now_ms) => 2,
+            (true, false) => 1,
+            (false, _) => 0,
+        }
+    }
+
+    /// Rates a node's last report, if it still answers.
+    #[must_use]
+    pub fn rating(&self, address: &Address, now_ms: u64) -> Option<u8> {
+        Some(self.rate(self.nodes.get(address)?.answer()?, now_ms))
+    }
+
+    /// Returns whether a node does not serve, so that its name may have moved to another address.
+    #[must_use]
+    pub fn is_in_trouble(&self, address: &Address, now_ms: u64) -> bool {
+        self.rating(address, now_ms) != Some(SERVING)
     }
 
     /// Returns the nodes that must be probed.
@@ -175,15 +259,13 @@ impl Nodes {
     /// Reports that a probe, or the connection for it, has begun.
     pub fn note_probe(&mut self, address: &Address, now_ms: u64) {
         if let Some(node) = self.nodes.get_mut(address) {
-            node.asked_ms.get_or_insert(now_ms);
+            node.delays.asked_ms.get_or_insert(now_ms);
         }
     }
 
     pub fn note_report(&mut self, address: &Address, report: NodeReport, now_ms: u64) {
         let Some(node) = self.nodes.get_mut(address) else { return };
-        // One long pause must not raise the limit for the next one much.
-        let taken_ms = (now_ms - node.asked_ms.take().unwrap_or(now_ms)).min(HANG_MS);
-        node.latency_ms = (7 * node.latency_ms + taken_ms) / 8;
+        node.delays.note_answer(now_ms);
         let since_ms = node.refusal.as_ref().map_or(now_ms, |(_, since_ms)| *since_ms);
         node.refusal = refusal(address, &report).map(|reason| (reason, since_ms));
         (node.report, node.failure) = (Some(report), None);
@@ -204,7 +286,8 @@ impl Nodes {
              every node to 0.1.4 or later"
         );
         node.refusal = is_too_old.then_some((reason, since_ms));
-        (node.report, node.failure, node.asked_ms) = (None, Some(error), None);
+        (node.report, node.failure) = (None, Some(error));
+        node.delays.end_probe();
     }
 
     /// Returns why the proxy cannot work with these nodes at all, if that is so.
@@ -230,28 +313,31 @@ impl Nodes {
 
     /// Updates the route. Call it after each report or failure, and every few milliseconds.
     pub fn update(&mut self, now_ms: u64) -> Option<Move> {
+        self.judge_delays(now_ms);
         self.choose_cluster(now_ms);
         self.judge_clusters(now_ms);
-        self.judge_latencies(now_ms);
         if self.members.is_empty() {
-            let members = self.answers(now_ms).next().map(|(_, report)| report.members.clone());
+            let members = self.answers().next().map(|(_, report)| report.members.clone());
             self.learn(members.unwrap_or_default());
         }
         let from = self.route.nodes.first().cloned();
-        let own = self.distinct_answers(now_ms);
+        let own = self.distinct_answers();
         let term = own.iter().filter(|(_, it)| it.has_leader).map(|(_, it)| it.term).max();
         // A leader that is cut off reports an earlier term than the others.
         let serves = |report: &NodeReport| report.has_leader && Some(report.term) == term;
         let mut ranked = own.clone();
         ranked.sort_by_key(|&(address, report)| {
             let (is_slow, is_current) =
-                (self.nodes[address].is_slow, Some(address) == from.as_ref());
+                (self.nodes[address].delays.is_slow, Some(address) == from.as_ref());
             let is_fit = serves(report) && report.is_ready;
             (!serves(report), !is_fit, is_slow, !(is_fit && report.is_leader), !is_current)
         });
-        let serving = own.iter().filter(|(_, report)| serves(report)).count();
+        // While all probes are overdue, the clients stay where they are, but no node serves.
+        let is_heard = own.iter().any(|(at, _)| !self.nodes[*at].delays.is_overdue(now_ms));
+        let serving = own.iter().filter(|(_, report)| is_heard && serves(report)).count();
+        let has_room = own.iter().any(|(_, it)| serves(it) && it.is_ready && !it.is_full);
         let is_fit = |(address, report): &&(&Address, &NodeReport)| {
-            serves(report) && report.is_ready && !self.nodes[*address].is_slow
+            serves(report) && report.is_ready && !self.nodes[*address].delays.is_slow
         };
         let fit = own.iter().filter(is_fit).count();
         let commit_index = own.iter().map(|(_, report)| report.commit_index).max();
@@ -260,7 +346,7 @@ impl Nodes {
         // If all nodes hang, the cause may be this host. Leaving would gain nothing.
         let may_return = |address: &Address| {
             let node = self.nodes.get(address).filter(|it| it.report.is_some());
-            node.and_then(|it| it.asked_ms).is_some_and(|it| now_ms - it < self.timeout_ms)
+            node.and_then(|it| it.delays.asked_ms).is_some_and(|it| now_ms - it < self.timeout_ms)
         };
         if nodes.is_empty() {
             nodes.extend(self.route.nodes.iter().filter(|address| may_return(address)).cloned());
@@ -270,6 +356,7 @@ impl Nodes {
             self.served_ms = now_ms;
         }
         (self.route.nodes, self.route.serving, self.route.fit) = (nodes, serving, fit);
+        self.takes_clients = is_heard && has_room;
         let to = self.route.nodes.first().cloned();
         let reason = |from| format!("{from} {}", self.condition(from, now_ms));
         let change = (from != to).then(|| Move {
@@ -282,8 +369,8 @@ impl Nodes {
     }
 
     /// Returns the nodes of the route's cluster that answer.
-    fn answers(&self, now_ms: u64) -> impl Iterator<Item = (&Address, &NodeReport)> {
-        let all = self.nodes.iter().filter_map(move |(at, node)| Some((at, node.answer(now_ms)?)));
+    fn answers(&self) -> impl Iterator<Item = (&Address, &NodeReport)> {
+        let all = self.nodes.iter().filter_map(|(at, node)| Some((at, node.answer()?)));
         all.filter(|(_, report)| {
             cluster_of(report).is_some_and(|id| Some(id) == self.route.cluster)
         })
@@ -291,11 +378,11 @@ impl Nodes {
 
     /// As [`Nodes::answers`], but without a seed that is a second address of a member. It may be a
     /// load balancer, which takes each client to another node than the one that the probe judges.
-    fn distinct_answers(&self, now_ms: u64) -> Vec<(&Address, &NodeReport)> {
+    fn distinct_answers(&self) -> Vec<(&Address, &NodeReport)> {
         let (mut members, others): (Vec<_>, Vec<_>) =
-            self.answers(now_ms).partition(|(address, _)| self.members.contains(address));
+            self.answers().partition(|(address, _)| self.members.contains(address));
         // At the start, waiting for the leader's first answer saves a move.
-        let is_awaited = |address| self.nodes[address].is_awaited(now_ms);
+        let is_awaited = |address| self.nodes[address].is_awaited();
         let has_leader = members.iter().any(|(_, report)| report.is_leader);
         if self.route.nodes.is_empty() && !has_leader && self.members.iter().any(is_awaited) {
             return Vec::new();
@@ -312,7 +399,7 @@ impl Nodes {
     fn judge_clusters(&mut self, now_ms: u64) {
         let (current, is_serving) = (self.route.cluster, self.route.serving > 0);
         for node in self.nodes.values_mut() {
-            let Some(report) = node.answer(now_ms) else { continue };
+            let Some(report) = node.answer() else { continue };
             if current.is_some() && cluster_of(report) == current {
                 (node.was_member, node.is_foreign, node.left_ms) = (true, false, None);
             } else if report.is_ready && is_serving {
@@ -327,12 +414,12 @@ impl Nodes {
     fn choose_cluster(&mut self, now_ms: u64) {
         let is_gone = self.route.nodes.is_empty() || now_ms - self.served_ms >= self.timeout_ms;
         let seeds = || self.seeds.iter().map(|seed| &self.nodes[seed]);
-        if self.route.serving > 0 || !is_gone || seeds().any(|seed| seed.is_awaited(now_ms)) {
+        if self.route.serving > 0 || !is_gone || seeds().any(|seed| seed.is_awaited()) {
             return;
         }
         let choose = |needs_leader: bool| {
             let cluster_at = |node: &Node| {
-                node.answer(now_ms).filter(|it| it.has_leader || !needs_leader).and_then(cluster_of)
+                node.answer().filter(|it| it.has_leader || !needs_leader).and_then(cluster_of)
             };
             let is_trusted = |id: &ClusterId| {
                 self.nodes.values().any(|node| !node.is_foreign && cluster_at(node) == Some(*id))
@@ -347,11 +434,17 @@ impl Nodes {
         }
     }
 
-    fn judge_latencies(&mut self, now_ms: u64) {
-        let lowest = self.answers(now_ms).map(|(address, _)| self.nodes[address].latency_ms).min();
-        let limit_ms = 3 * lowest.unwrap_or(0) + SLOW_MARGIN_MS;
-        for node in self.nodes.values_mut() {
-            node.is_slow = node.latency_ms > if node.is_slow { limit_ms / 2 } else { limit_ms };
+    fn judge_delays(&mut self, now_ms: u64) {
+        let delays = || self.answers().map(|(address, _)| (address, &self.nodes[address].delays));
+        let lowest_ms = delays().map(|(_, it)| it.latency_ms).min().unwrap_or(0);
+        let mut recent =
+            Vec::from_iter(delays().map(|(at, it)| (it.recent_ms(now_ms), at.clone())));
+        recent.sort_unstable();
+        for (address, node) in &mut self.nodes {
+            let fastest = recent.iter().find(|(_, at)| at != address && node.report.is_some());
+            let common_ms = fastest.map_or(0, |(delay_ms, _)| *delay_ms);
+            node.delays.judge_hang(common_ms, self.timeout_ms, now_ms);
+            node.delays.judge_latency(lowest_ms, common_ms);
         }
     }
 
@@ -375,12 +468,13 @@ impl Nodes {
         let condition = match (&node.failure, &node.refusal, &node.report) {
             (_, Some((reason, _)), _) => return format!("is refused: {reason}"),
             (Some(error), ..) => return format!("has failed: {error}"),
-            (_, _, Some(report)) if !node.hangs(now_ms) => match report {
+            (_, _, Some(report)) if !node.delays.is_overdue(now_ms) => match report {
                 _ if !report.has_leader => "has no leader",
                 _ if cluster_of(report) != self.route.cluster => "belongs to another cluster",
                 _ if !report.is_ready => "is not ready",
+                _ if report.is_full => "has reached its limit on connections",
                 _ if !self.members.contains(address) => "is not the address of a member",
-                _ if node.is_slow => "answers slowly",
+                _ if node.delays.is_slow => "answers slowly",
                 _ if report.is_leader => "may no longer lead",
                 _ => "does not lead",
             },

@@ -1,11 +1,9 @@
-//! Scripted exchanges with a node, and scripted probes. The simulator and the cluster tests run the
-//! same code against real replicas.
+//! Scripted exchanges of a conversation with its nodes.
 
-use crate::protocol::{Greeting, NodeReport, put_command};
+use super::TIMEOUT_MS;
+use crate::protocol::{Greeting, put_command};
 use crate::values::ValueScanner;
-use crate::{Address, Conversation, Ending, Nodes, Rank, Slots, StreamAction};
-
-const TIMEOUT_MS: u64 = 10_000;
+use crate::{Conversation, Ending, Rank, Slots, StreamAction};
 
 /// A conversation and a clock. In the texts, `|` stands for CRLF.
 struct Script {
@@ -184,11 +182,11 @@ fn first_request_of_a_new_client_follows_the_greeting() {
 fn client_ends_at_its_timeout_if_its_node_answers_but_has_no_leader() {
     let mut script = Script::new();
     script.conversation.note_service(false, 0);
-    script.now_ms = 3 * TIMEOUT_MS;
+    script.now_ms = TIMEOUT_MS / 2;
     script.send("INCR a");
     script.now_ms = script.conversation.wake_at_ms(script.now_ms).unwrap();
     script.action();
-    assert_eq!((script.now_ms, script.is_broken()), (4 * TIMEOUT_MS, true));
+    assert_eq!((script.now_ms, script.is_broken()), (3 * TIMEOUT_MS / 2, true));
 }
 
 #[test]
@@ -293,6 +291,7 @@ fn stopping_proxy_delivers_the_element_that_a_blocked_command_has_taken() {
     let mut script = Script::new();
     script.send("BLPOP q 0");
     script.conversation.stop();
+    script.now_ms = 1_000;
     assert_eq!(script.action(), StreamAction::Close);
     assert_eq!(script.relink(), "SETTLE 1 7 0 1 BLPOP q 0");
     assert_eq!(script.answer("*2|$1|q|$1|j|@end 1|"), "*2|$1|q|$1|j|");
@@ -424,159 +423,52 @@ fn script_of_an_opt_in_client_invalidates_all_keys_only_if_it_may_be_cached() {
     }
 }
 
-/// Three nodes, named by their ports. Only the first is a seed.
-struct Probes {
-    nodes: Nodes,
-    now_ms: u64,
-}
-
-fn address(port: u16) -> Address {
-    Address { host: "h".to_owned(), port }
-}
-
-fn report(cluster: &str, term: u64, is_leader: bool) -> NodeReport {
-    NodeReport {
-        cluster: cluster.to_owned(),
-        feature_level: 10,
-        term,
-        has_leader: true,
-        is_leader,
-        is_ready: true,
-        members: Vec::from_iter((1..=3).map(|port| ("h".to_owned(), port))),
-        ..NodeReport::default()
-    }
-}
-
-impl Probes {
-    fn unprobed(seeds: &[u16]) -> Self {
-        let seeds = Vec::from_iter(seeds.iter().copied().map(address));
-        Self { nodes: Nodes::new(seeds, TIMEOUT_MS), now_ms: 0 }
-    }
-
-    /// Returns the nodes of the cluster `a`, whose leader has port 2.
-    fn new(seeds: &[u16]) -> Self {
-        let mut probes = Self::unprobed(seeds);
-        probes.fail(9);
-        (1..=3).for_each(|port| probes.answer(port, report("a", 1, port == 2), 0));
-        assert_eq!(probes.best(), Some(2));
-        probes
-    }
-
-    fn answer(&mut self, port: u16, report: NodeReport, latency_ms: u64) {
-        self.nodes.note_probe(&address(port), self.now_ms);
-        self.now_ms += latency_ms;
-        self.nodes.note_report(&address(port), report, self.now_ms);
-        self.nodes.update(self.now_ms);
-    }
-
-    fn fail(&mut self, port: u16) {
-        self.nodes.note_failure(&address(port), "refused".to_owned(), false, self.now_ms);
-    }
-
-    fn best(&mut self) -> Option<u16> {
-        self.nodes.update(self.now_ms);
-        self.nodes.route().nodes.first().map(|address| address.port)
-    }
+#[test]
+fn command_is_not_sent_once_the_outage_has_lasted_for_the_timeout() {
+    let mut script = Script::new();
+    script.conversation.note_service(false, 0);
+    script.now_ms = TIMEOUT_MS;
+    assert_eq!((script.send("INCR a"), script.is_broken()), (String::new(), true));
 }
 
 #[test]
-fn leader_is_left_if_it_hangs_is_deposed_or_is_slow() {
-    let mut probes = Probes::new(&[1]);
-    probes.nodes.note_probe(&address(2), 0);
-    probes.now_ms = 600;
-    assert_eq!(probes.nodes.update(600).unwrap().reason, "h:2 does not answer");
-    assert!(!probes.nodes.route().nodes.contains(&address(2)));
-
-    let mut probes = Probes::new(&[1]);
-    probes.answer(3, report("a", 2, false), 0);
-    assert_eq!((probes.best(), probes.nodes.route().serving), (Some(3), 1));
-
-    let mut probes = Probes::new(&[1]);
-    (0..10).for_each(|_| probes.answer(2, report("a", 1, true), 200));
-    assert_eq!(probes.best(), Some(1));
-    (0..20).for_each(|_| probes.answer(2, report("a", 1, true), 0));
-    assert_eq!(probes.best(), Some(2));
+fn stopping_proxy_serves_a_client_that_has_just_connected() {
+    let mut script = Script::new();
+    script.conversation.stop();
+    script.action();
+    assert!(script.conversation.takes_input());
+    script.now_ms = script.conversation.wake_at_ms(0).unwrap();
+    script.action();
+    assert_eq!(script.conversation.ending(), Some(Ending::Closed));
 }
 
 #[test]
-fn connections_stay_if_all_nodes_hang_together() {
-    let mut probes = Probes::new(&[1]);
-    (1..=3).for_each(|port| probes.nodes.note_probe(&address(port), 0));
-    probes.now_ms = TIMEOUT_MS - 1;
-    assert_eq!(probes.best(), Some(2));
-    probes.now_ms = TIMEOUT_MS;
-    assert_eq!(probes.best(), None);
+fn reload_settles_the_write_in_flight_and_keeps_the_session_and_the_output() {
+    let mut script = Script::new();
+    script.send("AUTH user secret");
+    script.answer("+OK|@state 0 0 0 1 0|@end 1|");
+    script.send("INCR a; INCR a");
+    script.conversation.receive(b":1\r\n", 100, 0);
+    script.conversation.prepare_to_suspend(0);
+    script.send("GET a");
+    assert!(!script.conversation.may_suspend(0));
+    script.now_ms = script.conversation.wake_at_ms(0).unwrap();
+    assert!(script.conversation.may_suspend(script.now_ms));
+    let suspended = script.conversation.suspend(script.now_ms);
+    script.conversation = Conversation::resume(suspended, TIMEOUT_MS, script.now_ms);
+    assert_eq!(script.relink(), "RESTORE 1 AUTH user secret");
+    assert_eq!(script.answer("+OK|@state 0 0 0 1 0|@end 1|"), ":1|");
+    assert_eq!(script.sent(), "SETTLE 2 7 0 1 INCR a INCR a");
+    assert_eq!(script.answer(":1|:2|@end 2|"), ":2|");
+    assert_eq!(script.sent(), "RUN 1 0 GET a");
 }
 
 #[test]
-fn proxy_follows_a_restored_seed_but_not_a_seed_of_another_cluster() {
-    let mut probes = Probes::new(&[1, 9]);
-    probes.answer(9, report("f", 1, true), 0);
-    (1..=3).for_each(|port| probes.fail(port));
-    probes.now_ms = 2 * TIMEOUT_MS;
-    assert_eq!([probes.best(), probes.best()], [None; 2]);
-    probes.answer(1, report("b", 1, true), 0);
-    assert_eq!((probes.best(), probes.nodes.route().cluster.unwrap().0), (Some(1), 0xb));
-}
-
-#[test]
-fn proxy_does_not_follow_a_former_member_into_another_cluster() {
-    let mut probes = Probes::new(&[1]);
-    probes.answer(1, report("f", 1, true), 0);
-    (2..=3).for_each(|port| probes.nodes.note_probe(&address(port), 0));
-    probes.now_ms = 1_000;
-    assert_eq!([probes.best(), probes.best()], [Some(2); 2], "a pause is not a restore");
-
-    (2..=3).for_each(|port| probes.answer(port, report("a", 1, port == 2), 0));
-    probes.answer(1, report("f", 1, true), 0);
-    probes.now_ms = 5_000;
-    probes.best();
-    (2..=3).for_each(|port| probes.fail(port));
-    assert_eq!([probes.best(), probes.best()], [None; 2]);
-    // It was a restore after all, of one node after the other.
-    probes.answer(2, report("f", 1, false), 0);
-    assert_eq!(probes.best(), Some(1));
-}
-
-#[test]
-fn proxy_starts_with_the_cluster_of_most_seeds_or_with_one_that_lacks_a_leader() {
-    let mut probes = Probes::unprobed(&[9, 1, 2]);
-    probes.answer(9, report("f", 1, true), 0);
-    (1..=2).for_each(|port| probes.answer(port, report("a", 1, port == 2), 0));
-    assert_eq!(probes.best(), Some(2));
-
-    let mut probes = Probes::unprobed(&[1]);
-    probes.answer(1, NodeReport { has_leader: false, ..report("a", 1, false) }, 0);
-    probes.answer(2, report("a", 2, true), 0);
-    assert_eq!(probes.best(), Some(2));
-}
-
-#[test]
-fn seed_that_may_be_a_load_balancer_is_used_only_if_its_member_is_unreachable() {
-    let of = |port: u16| NodeReport { node: port.to_string(), ..report("a", 1, port == 2) };
-    let mut probes = Probes::unprobed(&[9]);
-    probes.answer(9, of(2), 0);
-    assert_eq!(probes.best(), None);
-    (1..=3).for_each(|port| probes.fail(port));
-    assert_eq!((probes.best(), probes.nodes.has_unreached_member()), (Some(9), true));
-    (1..=3).for_each(|port| probes.answer(port, of(port), 0));
-    assert_eq!((probes.best(), probes.nodes.route().serving), (Some(2), 3));
-    assert!(!probes.nodes.has_unreached_member());
-}
-
-#[test]
-fn sharded_and_old_clusters_are_refused_by_name() {
-    let (own, mut refusals) = (report("a", 1, true), Vec::new());
-    for report in
-        [NodeReport { is_sharded: true, ..own.clone() }, NodeReport { feature_level: 9, ..own }]
-    {
-        let mut probes = Probes::unprobed(&[1]);
-        probes.answer(1, report, 0);
-        assert_eq!((probes.best(), probes.nodes.refusal(0)), (None, None));
-        refusals.push(probes.nodes.refusal(1_000).unwrap().to_owned());
-    }
-    assert!(
-        refusals[0].contains("sharded") && refusals[1].contains("feature level 9"),
-        "{refusals:?}"
-    );
+fn reload_waits_for_a_command_that_cannot_be_repeated_and_begins_no_other() {
+    let mut script = Script::new();
+    script.send("CLIENT KILL ID 1; GET a");
+    script.conversation.prepare_to_suspend(0);
+    assert!(!script.conversation.may_suspend(500));
+    script.answer(":0|@end 1|");
+    assert_eq!((script.sent(), script.conversation.may_suspend(0)), (String::new(), true));
 }

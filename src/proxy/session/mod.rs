@@ -4,13 +4,18 @@
 //! the commands of an open transaction. After a move, the new node describes the result, and that
 //! must equal the last description. So a mistake here disconnects a client, and never misleads it.
 
-use bytes::BytesMut;
+mod cache;
+mod subscriptions;
 
-use crate::cache::CachedKeys;
+use bytes::BytesMut;
+use serde::{Deserialize, Serialize};
+
 use crate::protocol::{Header, SessionState, put_command};
 use crate::queue::{Command, Kind};
-use crate::subscriptions::Subscriptions;
 use crate::values::strings;
+use cache::CachedKeys;
+pub(crate) use cache::INVALIDATION;
+use subscriptions::Subscriptions;
 
 /// A longer transaction cannot move. It is above the default limit of a node.
 const JOURNAL_BYTES_MAX: usize = 64 << 20;
@@ -18,7 +23,7 @@ const JOURNAL_BYTES_MAX: usize = 64 << 20;
 const OPT_IN: &[u8] = b"TRACKING\r\n$2\r\nON\r\n$5\r\nOPTIN\r\n";
 
 /// The commands since the last state that was not [open](SessionState::IS_OPEN).
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Journal {
     commands: Vec<Box<[u8]>>,
     bytes: usize,
@@ -27,7 +32,7 @@ struct Journal {
     has_subscription: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Session {
     /// The node's last description. `None` while the session is as it began.
     state: Option<SessionState>,
@@ -42,6 +47,8 @@ pub(crate) struct Session {
     /// Whether another connection has redirected its invalidations to this one.
     pub(crate) is_redirect_target: bool,
     pub(crate) subscriptions: Subscriptions,
+    /// It is empty while the conversation has no stream.
+    #[serde(skip)]
     pub(crate) cache: CachedKeys,
 }
 
@@ -88,7 +95,7 @@ impl Session {
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
         let state = self.state();
         if state.has(SessionState::IS_LOCAL) {
-            Some("it runs MONITOR or REPLCONF, or watches too many keys")
+            Some("it runs REPLCONF, or watches too many keys")
         } else if self.has_redirect() {
             Some("it uses CLIENT TRACKING with REDIRECT")
         } else if self.journal.is_incomplete {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
+use serde::{Deserialize, Serialize};
 
 use crate::protocol::{MessagePosition, put_command};
 use crate::values::strings;
@@ -15,7 +16,7 @@ const INVALIDATIONS: &[u8] = b"__redis__:invalidate";
 const NAMES_PER_COMMAND: usize = 1000;
 const NAME_COST_BYTES: usize = 64;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Subscriptions {
     names: [BTreeSet<Box<[u8]>>; VERBS.len()],
     pub(crate) bytes: usize,
