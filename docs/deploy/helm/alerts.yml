@@ -238,3 +238,59 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has raised the alarm {{ $labels.alarm }}"
           description: The alarm in /status has the details. docs/reference/alarms.md lists the next steps.
+
+  - name: raftkv-proxy
+    rules:
+      # A target that has left service discovery, as a deleted pod has, has no `up` series.
+      - alert: RaftkvProxyDown
+        expr: up == 0 and last_over_time(raftkv_proxy_ready[1d])
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The proxy {{ $labels.instance }} cannot be scraped"
+          description: The applications on its host may have no connection. Check systemctl status raftkv-proxy.
+
+      - alert: RaftkvProxyNotReady
+        expr: raftkv_proxy_ready == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The proxy {{ $labels.instance }} cannot serve a new client"
+          description: Its /readyz has the reason.
+
+      - alert: RaftkvProxyMissesNode
+        expr: raftkv_proxy_serving_nodes < raftkv_proxy_members and raftkv_proxy_ready == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The proxy {{ $labels.instance }} can use only {{ $value }} of the members"
+          description: If all members run, check the firewall and the addresses that they advertise.
+
+      - alert: RaftkvProxyClientsHigh
+        expr: raftkv_proxy_clients / raftkv_proxy_max_clients > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The proxy {{ $labels.instance }} has {{ $value | humanizePercentage }} of its --max-clients"
+          description: Look for leaked connections with CLIENT LIST, or raise the limit.
+
+      - alert: RaftkvProxyDisconnects
+        expr: increase(raftkv_proxy_disconnected_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The proxy {{ $labels.instance }} has closed connections that could not continue"
+          description: Its log has the reasons. The command in flight on such a connection may have run.
+
+      - alert: RaftkvProxyLookupsFail
+        expr: increase(raftkv_proxy_failed_lookups_total[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The proxy {{ $labels.instance }} cannot look up a node's name"
+          description: It uses the last address, but could not follow that node to a new one. Its log has the name.

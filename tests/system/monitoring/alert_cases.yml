@@ -337,3 +337,77 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{alertname="RaftkvAlarm", instance="bad"}', value: 1}
+
+  - name: RaftkvProxyDown
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="bad"}', values: '1 0x19'}
+      - {series: 'raftkv_proxy_ready{instance="bad"}', values: '1 stale'}
+      - {series: 'up{instance="good"}', values: '1x20'}
+      - {series: 'raftkv_proxy_ready{instance="good"}', values: '1x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvProxyDown", instance="bad"}', value: 1}
+
+  - name: RaftkvProxyNotReady
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_proxy_ready{instance="bad"}', values: '0x20'}
+      - {series: 'raftkv_proxy_ready{instance="good"}', values: '1x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvProxyNotReady", instance="bad"}', value: 1}
+
+  - name: RaftkvProxyMissesNode
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_proxy_serving_nodes{instance="bad"}', values: '2x20'}
+      - {series: 'raftkv_proxy_members{instance="bad"}', values: '3x20'}
+      - {series: 'raftkv_proxy_ready{instance="bad"}', values: '1x20'}
+      - {series: 'raftkv_proxy_serving_nodes{instance="good"}', values: '3x20'}
+      - {series: 'raftkv_proxy_members{instance="good"}', values: '3x20'}
+      - {series: 'raftkv_proxy_ready{instance="good"}', values: '1x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvProxyMissesNode", instance="bad"}', value: 1}
+
+  - name: RaftkvProxyClientsHigh
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_proxy_clients{instance="bad"}', values: '95x20'}
+      - {series: 'raftkv_proxy_max_clients{instance="bad"}', values: '100x20'}
+      - {series: 'raftkv_proxy_clients{instance="good"}', values: '50x20'}
+      - {series: 'raftkv_proxy_max_clients{instance="good"}', values: '100x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvProxyClientsHigh", instance="bad"}', value: 1}
+
+  - name: RaftkvProxyDisconnects
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_proxy_disconnected_total{instance="bad"}', values: '0x8 1x11'}
+      - {series: 'raftkv_proxy_disconnected_total{instance="good"}', values: '5x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvProxyDisconnects", instance="bad"}', value: 1}
+
+  - name: RaftkvProxyLookupsFail
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_proxy_failed_lookups_total{instance="bad"}', values: '0+12x20'}
+      - {series: 'raftkv_proxy_failed_lookups_total{instance="good"}', values: '0 1x19'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvProxyLookupsFail", instance="bad"}', value: 1}

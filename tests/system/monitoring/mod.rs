@@ -13,11 +13,12 @@ mod scrape;
 mod tools;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use raftkv_test_support::command_line::{self, Parser};
 use raftkv_test_support::process::client::http_get;
-use raftkv_test_support::process::{Cluster, Node, Port};
+use raftkv_test_support::process::{Cluster, Port};
 
 const USAGE: &str = "\
 usage: cargo test --test system -- monitoring [OPTIONS]
@@ -30,7 +31,9 @@ pub(crate) fn main() -> ExitCode {
         let mut cluster = Cluster::start(3, &[]);
         let (leader, follower) = (cluster.leader(), cluster.follower());
         cluster.assert_converged();
-        let expositions = [leader, follower].map(|at| exposition(&cluster.nodes[at]));
+        let proxy = cluster.proxy(&[]);
+        let [first, second] = [leader, follower].map(|at| cluster.nodes[at].address(Port::Http));
+        let expositions = [first, second, proxy.http].map(exposition);
         every_alert_is_documented_and_tested();
         expositions.iter().for_each(|text| every_exported_metric_is_documented(text));
         println!("ok: the metrics and alerts are documented");
@@ -47,8 +50,8 @@ pub(crate) fn main() -> ExitCode {
     })
 }
 
-fn exposition(node: &Node) -> String {
-    let (status, body) = http_get(node.address(Port::Http), "/metrics").unwrap();
+fn exposition(address: SocketAddr) -> String {
+    let (status, body) = http_get(address, "/metrics").unwrap();
     assert_eq!(status, 200);
     String::from_utf8(body).unwrap()
 }

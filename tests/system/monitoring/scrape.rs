@@ -1,4 +1,5 @@
 //! A real Prometheus scrapes two clusters: three open nodes, and one with TLS and a password.
+//! It also scrapes a proxy of the first.
 
 use std::path::Path;
 use std::process::Command;
@@ -17,8 +18,14 @@ const SCRAPE_PASSWORD: &str = "the-scrape-password";
 pub(super) fn run(cluster: &mut Cluster) {
     let dir = tempfile::tempdir().unwrap();
     let secured = start_secured(dir.path());
-    let prometheus = Prometheus::start(&config(cluster, &secured.nodes[0]), dir.path());
-    prometheus.wait_for("sum(up) == 4");
+    let proxy = cluster.proxy(&[]);
+    let proxy_job = format!(
+        "  - job_name: proxies\n    static_configs:\n      - targets: [\"{}\"]\n",
+        proxy.http
+    );
+    let config = config(cluster, &secured.nodes[0]) + &proxy_job;
+    let prometheus = Prometheus::start(&config, dir.path());
+    prometheus.wait_for("sum(up) == 5");
     let leader = cluster.leader();
     use_node(&cluster.nodes[leader]);
     for query in files::dashboard_queries() {
@@ -28,7 +35,7 @@ pub(super) fn run(cluster: &mut Cluster) {
     prometheus.wait_for("raftkv_snapshots_total{cluster='dev', kind='taken'} > 0");
     prometheus.wait_for("raftkv_archived_index");
     every_named_metric_exists(&prometheus);
-    println!("ok: Prometheus scrapes four nodes, and every dashboard query has data");
+    println!("ok: Prometheus scrapes four nodes and a proxy, and every dashboard query has data");
 
     no_alert_is_pending(&prometheus);
     let survivor = cluster.nodes[leader].address(Port::Http).to_string();

@@ -113,6 +113,38 @@ install -D -m 640 -g raftkv-proxy -t /etc/raftkv/proxy prod/proxy/*
 systemctl enable --quiet --now raftkv-proxy
 eventually backed-up env REDISCLI_AUTH="$(<prod/certs/password)" redis-cli get k
 runuser -u raftkv-proxy -- test ! -r /etc/raftkv/node.key
+expect ready curl -fsS http://127.0.0.1:6380/readyz
+
+step "an upgrade of the package reloads the proxy, and keeps its process and its connections"
+proxy() { systemctl show --value --property "$1" raftkv-proxy; }
+# ask DESCRIPTOR COMMAND: sends a command on an open connection, and prints the first line of its reply.
+ask() { printf '%s\r\n' "$2" >&"$1" && timeout 100 head -n 1 <&"$1"; }
+exec 7<>/dev/tcp/127.0.0.1/6379
+expect '+OK*' ask 7 "auth $(<prod/certs/password)"
+process=$(proxy MainPID)
+dpkg --install /payload/dist/raftkv_*_amd64.deb >/dev/null
+eventually '*the proxy has reloaded*' journalctl --quiet --output cat --unit raftkv-proxy
+expect "$process" proxy MainPID
+expect /usr/bin/raftkv readlink "/proc/$process/exe"
+expect ':1*' ask 7 'incr reloads'
+
+step "a reload fails on an invalid configuration, and otherwise opens a new Unix socket"
+settings=/etc/raftkv/proxy/proxy.toml
+sed -i 's|^listen = .*|listen = ["localhost:6379", "/run/raftkv-proxy/redis.sock"]\nbad = 1|' "$settings"
+expect '*failed*' sh -c '! systemctl reload raftkv-proxy'
+sed -i '/^bad = 1/d' "$settings"
+systemctl reload raftkv-proxy
+eventually 1 env REDISCLI_AUTH="$(<prod/certs/password)" redis-cli -s /run/raftkv-proxy/redis.sock get reloads
+expect ':2*' ask 7 'incr reloads'
+
+step "a restart and a crash of the proxy keep its listening socket"
+socket() { ss --listening --extended --no-header src 127.0.0.1:6379 | grep -o 'ino:[0-9]*'; }
+inode=$(socket)
+systemctl restart raftkv-proxy
+expect "$inode" socket
+systemctl kill --signal KILL raftkv-proxy
+expect 2 env REDISCLI_AUTH="$(<prod/certs/password)" redis-cli -s /run/raftkv-proxy/redis.sock get reloads
+expect "$inode" socket
 
 step "a purge stops the proxy and the node, and keeps the data"
 expect '*kept the data in /var/lib/raftkv*' dpkg --purge raftkv
