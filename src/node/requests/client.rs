@@ -25,7 +25,7 @@ pub(crate) enum Client {
 impl Client {
     /// Sends the outcome, which is discarded if the client has disconnected. Returns the waker of a
     /// slot's owner, which the caller must wake, and that owner's thread.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn send(
         self,
         outcome: Outcome,

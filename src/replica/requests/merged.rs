@@ -4,6 +4,7 @@
 //! After a failover, either the full batch or a shortened one may be the attempt that took effect.
 //! Commands are only ever removed, so the number of replies tells which of them it was.
 
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::dedup::REPLIES_UNAVAILABLE;
 use raftkv_storage::outcome::Error;
 
@@ -67,13 +68,13 @@ impl<'a> MergedOutcome<'a> {
     /// Takes the next client's outcome. Call it once per client.
     #[inline(always)]
     pub(super) fn take_next(&mut self) -> Outcome {
-        let is_absent = self.absent.contains(&self.next_client);
+        let is_absent = !self.absent.is_empty() && self.absent.contains(&self.next_client);
         self.next_client += 1;
         match &mut self.outcome {
             Ok(_) if is_absent => Err(WITHDRAWN),
             Ok(replies) if self.is_merged => match replies.pop().expect("they were counted") {
                 // The command had an ID of its own, which was fenced or may have been forgotten.
-                reply if reply == REPLIES_UNAVAILABLE => Err(Error::Unknown),
+                reply @ Reply::Error(_) if reply == REPLIES_UNAVAILABLE => Err(Error::Unknown),
                 reply => Ok(vec![reply]),
             },
             Ok(replies) => Ok(std::mem::take(replies)),
@@ -84,8 +85,6 @@ impl<'a> MergedOutcome<'a> {
 
 #[cfg(test)]
 mod tests {
-    use raftkv_storage::keyspace::Reply;
-
     use super::*;
 
     #[test]

@@ -9,7 +9,7 @@
 
 use std::num::NonZeroU32;
 
-use super::Batch;
+use super::{Batch, Encoder};
 use crate::keyspace::db::changes::NOBODY;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::spec::command::Spec;
@@ -54,12 +54,10 @@ impl Merger {
             self.keys.push(key.get());
         }
         group.set_origin(NOBODY);
-        if let Some(id) = group.dedup_id() {
-            group.extras = None;
-            group.identify_last(id);
-        }
-        let encoder = group.encoder.take_command(&mut batch.encoder);
-        batch.dedup_id().into_iter().for_each(|id| group.identify_last(id));
+        let encoder = match group.extras.is_some() || batch.extras.is_some() {
+            true => group.take_command_with_ids(batch),
+            false => group.encoder.take_command(&mut batch.encoder),
+        };
         *batch = Batch { encoder, ..Batch::default() };
         true
     }
@@ -71,6 +69,19 @@ impl Batch {
     #[must_use]
     pub fn may_merge_at(&self, level: FeatureLevel) -> bool {
         self.extras.is_none() || level.merges_proxy_writes()
+    }
+
+    /// Takes the command of `batch`, and puts each deduplication ID behind its command. Returns the
+    /// emptied encoder.
+    #[inline(never)]
+    fn take_command_with_ids(&mut self, batch: &mut Self) -> Encoder {
+        if let Some(id) = self.dedup_id() {
+            self.extras = None;
+            self.identify_last(id);
+        }
+        let encoder = self.encoder.take_command(&mut batch.encoder);
+        batch.dedup_id().into_iter().for_each(|id| self.identify_last(id));
+        encoder
     }
 
     /// Returns whether the first write has a deduplication ID of its own. A fork would lose it.
