@@ -52,7 +52,9 @@ fn check_opens_no_port_and_names_a_mistake() {
         ("--listen=/no/such/redis.sock", "is missing"),
         ("--listen=redis.sock", "./redis.sock"),
         ("--listen=0.0.0.0:6379", "not a loopback address"),
-        ("--socket-mode=rw", "octal"),
+        ("--listen=/", "is not a socket"),
+        ("--listen=unix:", "HOST:PORT"),
+        ("--socket-mode=432", "octal"),
         ("--tls-ca-cert-file=/no/such/ca.pem", "ca.pem"),
     ] {
         assert_says(&check(flag).unwrap_err(), reason);

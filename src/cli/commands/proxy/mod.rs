@@ -4,6 +4,7 @@ mod signals;
 
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,7 +124,8 @@ struct Seed {
 
 fn listen_address(text: &str) -> Result<Endpoint, String> {
     let text = text.trim();
-    if let Some(path) = text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:")) {
+    let path = text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:"));
+    if let Some(path) = path.filter(|path| !path.is_empty()) {
         return Ok(Endpoint::Unix(path.into()));
     }
     match text.trim_start_matches(':').parse() {
@@ -136,9 +138,10 @@ fn listen_address(text: &str) -> Result<Endpoint, String> {
     }
 }
 
+/// The owner must keep its access. That also refuses TOML's `0o660`, which arrives here as 432.
 fn socket_mode(text: &str) -> Result<u32, &'static str> {
-    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| (0o200..=0o777).contains(mode));
-    mode.ok_or("expected three octal digits, such as 660")
+    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| (0o600..=0o777).contains(mode));
+    mode.ok_or("expected three octal digits from 600 to 777, without a prefix, such as 660")
 }
 
 /// Parses NODE. An error never quotes the part that may be a password.
@@ -276,6 +279,8 @@ impl ProxyArgs {
                 dir.is_none(),
                 invalid(flag, format!("the directory of {endpoint} is missing"))
             );
+            let is_other = path.metadata().is_ok_and(|it| !it.file_type().is_socket());
+            ensure!(!is_other, invalid(flag, format!("{endpoint} exists, and is not a socket")));
             let resolved = Wanted::resolve(&[(endpoint, role)]).await;
             resolved.map_err(|error| invalid(flag, error.root_cause().to_string()))?;
         }
