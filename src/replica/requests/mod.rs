@@ -6,7 +6,7 @@
 //! followers' requests ─┘                            └──► capacity ──► replica
 //! ```
 //!
-//! [`Requests::start`] is that path. All requests take it, however they have arrived. Each is one
+//! `Requests::start` is that path. All requests take it, however they have arrived. Each is one
 //! [`Request`] in one table until it is answered, and the queues of the stages hold only its ID.
 //!
 //! Like the replica, this module is deterministic. Its [`Host`], which is the node or the
