@@ -107,7 +107,8 @@ async fn check_next_program() -> anyhow::Result<()> {
     let output = running.await.map_err(std::io::Error::from).flatten();
     let output = output.with_context(|| format!("cannot run {name}"))?;
     let reason = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{name} proxy --check fails: {}", reason.trim());
+    let status = output.status;
+    ensure!(status.success(), "{name} proxy --check fails ({status}): {}", reason.trim());
     Ok(())
 }
 
