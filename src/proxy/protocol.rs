@@ -68,7 +68,7 @@ impl Greeting {
     }
 }
 
-/// What a proxy says about itself in each [`Header::Probe`]. Release 0.1.4 says nothing.
+/// A proxy's description of itself, in each [`Header::Probe`]. Release 0.1.4 sends none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyReport {
     /// A random number, which tells apart the proxies of one host.

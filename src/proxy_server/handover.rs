@@ -44,7 +44,7 @@ pub(crate) struct SuspendedClient {
     pub(crate) failure: Option<String>,
 }
 
-/// Everything but the sockets.
+/// The part of a proxy's state that belongs to no socket.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Knowledge {
     pub(crate) now_ms: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Knowledge {
     pub(crate) locators: Vec<(Address, Locator)>,
 }
 
-/// What a proxy starts with. Only the listeners exist at its first start.
+/// The sockets and the state with which a proxy starts. At its first start, it has only listeners.
 #[derive(Serialize, Deserialize)]
 pub struct Handover {
     pub listeners: Vec<Listener>,
@@ -62,7 +62,7 @@ pub struct Handover {
     pub(crate) clients: Vec<SuspendedClient>,
 }
 
-/// It holds passwords.
+/// Shows no fields, because the sessions hold passwords.
 impl std::fmt::Debug for Handover {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Handover").finish_non_exhaustive()

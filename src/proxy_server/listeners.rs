@@ -112,7 +112,7 @@ impl Listener {
     }
 }
 
-/// The addresses on which the proxy must listen.
+/// The addresses on which the proxy must listen, each with its role and whether it is optional.
 #[derive(Debug)]
 pub struct Wanted(Vec<(SockAddr, Role, bool)>);
 

@@ -3,8 +3,8 @@
 //! A delay that all nodes have is caused by the path or by the proxy's own host, and a move would
 //! gain nothing. So each node is judged against the recent delays of the others.
 
-/// A node hangs if a probe takes this long, and this many times as long as those of any other node,
-/// or as its own usually do.
+/// A node hangs if its probe takes longer than `HANG_MS`, and also `HANG_LATENCIES` times as long
+/// as both its own usual round trip and the recent delay of the fastest other node.
 const HANG_MS: u64 = 500;
 const HANG_LATENCIES: u64 = 4;
 /// A node is slow from this latency above three times the lowest, and recovers below half of that.
@@ -79,8 +79,8 @@ impl Delays {
         self.pending_ms(now_ms) > HANG_MS.max(HANG_LATENCIES * self.latency_ms)
     }
 
-    /// `common_ms` is the lowest [recent delay](Delays::recent_ms) of the other nodes. No delay is
-    /// excused for `timeout_ms`.
+    /// `common_ms` is the lowest [recent delay](Delays::recent_ms) of the other nodes. It excuses
+    /// a delay only up to `timeout_ms`.
     pub(super) fn judge_hang(&mut self, common_ms: u64, timeout_ms: u64, now_ms: u64) {
         let excused_ms = timeout_ms.min(HANG_LATENCIES * common_ms);
         self.hangs |= self.is_overdue(now_ms) && self.pending_ms(now_ms) >= excused_ms;

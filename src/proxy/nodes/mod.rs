@@ -95,7 +95,7 @@ pub struct Move {
     pub reason: String,
 }
 
-/// What a proxy has learned about its cluster, and keeps through a reload.
+/// The cluster ID and the node addresses that a proxy keeps through a reload.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct KnownNodes {
     seeds: Vec<Address>,

@@ -21,7 +21,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const TOKENS_PER_CALL: usize = 1024;
 
-/// Runs while there are connections. It sleeps unless such a login exists in the cluster.
+/// Runs for the life of the server. It searches the clients only after a change of the users, and
+/// while the cluster has a login with a removed password.
 pub(in crate::resp) async fn announce(shared: &ServerState) {
     let (access, mut seen, mut was_needed) = (&shared.access, 0, false);
     loop {

@@ -5,8 +5,9 @@
 //! token for a while. The token depends on a secret of the proxy, so the old password alone is not
 //! enough.
 //!
-//! Whoever speaks the proxy's protocol could return after CLIENT KILL in the same way. That command
-//! therefore drops all tokens, and the node takes no new one until the announced ones have expired.
+//! A client that speaks the proxy's protocol itself could use its token to log in again after
+//! CLIENT KILL. That command therefore drops all tokens, and the node takes no new one until the
+//! announced ones have expired.
 
 use std::collections::HashMap;
 use std::time::Duration;
