@@ -95,12 +95,7 @@ fn pfmerge(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
             registers.join(&view)?;
         }
     }
-    writer.edit_str(args.at(0), |bytes| {
-        if is_dense {
-            hyperloglog::make_dense(bytes);
-        }
-        hyperloglog::raise(bytes, registers.places());
-    });
+    writer.edit_str(args.at(0), |bytes| registers.store(bytes, is_dense));
     writer.notify(EventClasses::STRING, "pfadd", args.at(0));
     Ok(Reply::Ok)
 }

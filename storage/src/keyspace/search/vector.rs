@@ -2,7 +2,9 @@
 //!
 //! All arithmetic is in single precision, with a fixed order of additions, so every CPU gives the
 //! same distance. The sums use independent lanes, which the compiler turns into vector
-//! instructions.
+//! instructions. Their width is chosen at run time, and does not change the order.
+
+use multiversion::multiversion;
 
 /// Partial sums: enough to hide the latency of an addition.
 type Lanes = [f32; 16];
@@ -152,7 +154,7 @@ fn sum(one: &[f32], other: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
 }
 
 /// If this were inlined, the compiler would fit its vectors to the final sum, at half their width.
-#[inline(never)]
+#[multiversion(targets("x86_64+avx2"), attrs(inline(never)))]
 fn sum_lanes(one: &[Lanes], other: &[Lanes], term: impl Fn(f32, f32) -> f32) -> Lanes {
     let mut lanes = Lanes::default();
     for (block, other_block) in one.iter().zip(other) {
@@ -161,4 +163,30 @@ fn sum_lanes(one: &[Lanes], other: &[Lanes], term: impl Fn(f32, f32) -> f32) -> 
         }
     }
     lanes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::hint::black_box;
+
+    use super::*;
+
+    /// The additions of [`sum`], one at a time, so that no vector instruction does them.
+    fn scalar_dot(one: &[f32], other: &[f32]) -> f32 {
+        let (mut lanes, whole) = (Lanes::default(), one.len() / 16 * 16);
+        (0..whole).for_each(|at| lanes[at % 16] += black_box(one[at] * other[at]));
+        let quarter = |at: usize| (lanes[at] + lanes[at + 4]) + (lanes[at + 8] + lanes[at + 12]);
+        let total = (quarter(0) + quarter(2)) + (quarter(1) + quarter(3));
+        (whole..one.len()).fold(total, |total, at| total + black_box(one[at] * other[at]))
+    }
+
+    #[test]
+    fn sums_equal_scalar_arithmetic_bit_for_bit() {
+        let element = |at: u32| at.wrapping_mul(0x9e37_79b9).cast_signed() as f32 / 3e9;
+        let elements = Vec::from_iter((0..4000).map(element));
+        for length in (0..100).chain([384, 1536, 1999]) {
+            let (one, other) = (&elements[1..][..length], &elements[2000..][..length]);
+            assert_eq!(dot(one, other).to_bits(), scalar_dot(one, other).to_bits(), "{length}");
+        }
+    }
 }

@@ -2,6 +2,8 @@
 //!
 //! Shorter strings and missing keys are padded with zeros to the longest length.
 
+use multiversion::multiversion;
+
 use crate::keyspace::commands::events;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::writer::Writer;
@@ -59,27 +61,23 @@ impl Operator {
     fn combine(self, strings: &[&[u8]]) -> Vec<u8> {
         let length = strings.iter().map(|string| string.len()).max().unwrap_or(0);
         let Some((first, others)) = strings.split_first() else { return Vec::new() };
-        let mut result = Vec::with_capacity(length);
-        result.extend_from_slice(first);
-        result.resize(length, 0);
-        let union = |mut bits: Vec<u8>| {
-            others.iter().for_each(|other| merge(&mut bits, other, |a, b| a | b));
-            bits
+        let padded = |bytes: &[u8]| fold(bytes, &[], length, |a, b| a | b);
+        let union = || {
+            others
+                .split_first()
+                .map_or(Vec::new(), |(first, others)| fold(first, others, length, |a, b| a | b))
         };
         match self {
-            Self::And => {
-                for other in others {
-                    merge(&mut result, other, |a, b| a & b);
-                    result[other.len()..].fill(0);
-                }
-            }
-            Self::Or => return union(result),
-            Self::Xor => others.iter().for_each(|other| merge(&mut result, other, |a, b| a ^ b)),
-            Self::Not => result.iter_mut().for_each(|byte| *byte = !*byte),
-            Self::Diff => others.iter().for_each(|other| merge(&mut result, other, |a, b| a & !b)),
-            Self::Diff1 => merge(&mut result, &union(vec![0; length]), |a, b| !a & b),
-            Self::AndOr => merge(&mut result, &union(vec![0; length]), |a, b| a & b),
+            Self::And if others.is_empty() => padded(first),
+            Self::And => fold(first, others, length, |a, b| a & b),
+            Self::Or => fold(first, others, length, |a, b| a | b),
+            Self::Xor => fold(first, others, length, |a, b| a ^ b),
+            Self::Not => first.iter().map(|byte| !byte).collect(),
+            Self::Diff => fold(first, others, length, |a, b| a & !b),
+            Self::Diff1 => fold(first, &[&union()], length, |a, b| !a & b),
+            Self::AndOr => fold(first, &[&union()], length, |a, b| a & b),
             Self::One => {
+                let mut result = padded(first);
                 let mut seen = result.clone();
                 for other in others {
                     for ((once, seen), byte) in result.iter_mut().zip(&mut seen).zip(*other) {
@@ -87,15 +85,33 @@ impl Operator {
                         *seen |= byte;
                     }
                 }
+                result
             }
         }
-        result
     }
 }
 
-/// Combines the common prefix of two strings. Each operator gets its own vectorised loop.
-fn merge(result: &mut [u8], other: &[u8], operator: impl Fn(u8, u8) -> u8) {
-    result.iter_mut().zip(other).for_each(|(byte, other)| *byte = operator(*byte, *other));
+/// Applies an operator to strings from left to right, as if all had this length. A missing second
+/// string counts as zeros. Each operator gets its own vectorised loops.
+#[multiversion(targets("x86_64+avx2"))]
+fn fold(first: &[u8], others: &[&[u8]], length: usize, operator: impl Fn(u8, u8) -> u8) -> Vec<u8> {
+    let mut result = Vec::with_capacity(length);
+    // The first two strings are combined as they are copied, which saves a pass.
+    let second = others.first().copied().unwrap_or_default();
+    let common = first.len().min(second.len());
+    result.extend(first.iter().zip(second).map(|(a, b)| operator(*a, *b)));
+    result.extend(first[common..].iter().map(|a| operator(*a, 0)));
+    result.extend(second[common..].iter().map(|b| operator(0, *b)));
+    result.resize(length, 0);
+    let clears_rest = operator(u8::MAX, 0) == 0;
+    for other in others.iter().skip(1) {
+        let (common, rest) = result.split_at_mut(other.len());
+        common.iter_mut().zip(*other).for_each(|(a, b)| *a = operator(*a, *b));
+        if clears_rest {
+            rest.fill(0);
+        }
+    }
+    result
 }
 
 /// Stores the result, or deletes the destination if the result is empty.

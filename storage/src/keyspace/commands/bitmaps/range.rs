@@ -5,6 +5,8 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use multiversion::multiversion;
+
 use crate::keyspace::commands::strings::range::{clamped, span};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer};
@@ -121,11 +123,13 @@ pub(super) fn bitpos(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Repl
 }
 
 /// Returns how many bits are set.
+#[multiversion(targets("x86_64+avx2+popcnt", "x86_64+popcnt"))]
 fn ones(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let in_word = |word: &[u8; 8]| u64::from(u64::from_ne_bytes(*word).count_ones());
     let in_byte = |byte: &u8| u64::from(byte.count_ones());
-    words.iter().map(in_word).sum::<u64>() + rest.iter().map(in_byte).sum::<u64>()
+    // A check for overflow would prevent vector instructions.
+    words.iter().map(in_word).fold(0, u64::wrapping_add) + rest.iter().map(in_byte).sum::<u64>()
 }
 
 /// Counts the set bits in a range.
@@ -157,12 +161,24 @@ fn first(bytes: &[u8], bits: Range<usize>, is_set: bool) -> Option<usize> {
     let (at, byte) = if head != 0 {
         (0, head)
     } else {
-        let words = bytes[1..].as_chunks::<8>().0;
-        let skipped = words.iter().take_while(|word| **word == [flip; 8]).count();
-        let from = 1 + skipped * 8;
+        let from = 1 + skippable(&bytes[1..], flip);
         let at = from + bytes[from..].iter().position(|byte| *byte != flip)?;
         (at, bytes[at] ^ flip)
     };
     let place = (start + at) * 8 + byte.leading_zeros() as usize;
     Some(place).filter(|place| *place < bits.end)
+}
+
+/// Returns the length of the leading blocks in which all bytes equal `filler`.
+#[multiversion(targets("x86_64+avx2"))]
+fn skippable(bytes: &[u8], filler: u8) -> usize {
+    const BLOCK_BYTES: usize = 128;
+    let mut skipped = 0;
+    for block in bytes.as_chunks::<BLOCK_BYTES>().0 {
+        if block.iter().fold(0, |bits, byte| bits | byte ^ filler) != 0 {
+            break;
+        }
+        skipped += BLOCK_BYTES;
+    }
+    skipped
 }

@@ -1,8 +1,9 @@
 //! LCS: the longest common subsequence of two strings.
 //!
-//! The dynamic programming table is computed row by row. Backtracking needs one bit per cell:
-//! whether the cell above was better. Redis uses four bytes per cell; the size limit and the
-//! tie-breaking are the same.
+//! The dynamic programming table is computed 64 cells at a time, with one bit per cell: whether its
+//! length exceeds that of the cell to its left (Hyyrö, "Bit-parallel LCS-length computation
+//! revisited", 2004). Redis uses four bytes per cell; the size limit and the tie-breaking are the
+//! same.
 
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
@@ -112,22 +113,30 @@ struct LengthTable {
 impl LengthTable {
     fn new(a: &[u8], b: &[u8], watchdog: &Watchdog<'_>) -> Self {
         let width = b.len();
-        let mut up = vec![0u64; (a.len() * width).div_ceil(64)];
-        let mut above = vec![0u32; width + 1];
-        let mut row = vec![0u32; width + 1];
-        for (i, byte) in a.iter().enumerate().take_while(|_| watchdog.tick(1 + width)) {
-            for j in 0..width {
-                row[j + 1] = if *byte == b[j] {
-                    above[j] + 1
-                } else {
-                    let cell = i * width + j;
-                    up[cell / 64] |= u64::from(above[j + 1] > row[j]) << (cell % 64);
-                    above[j + 1].max(row[j])
-                };
+        let mut up = vec![0u64; (a.len() * width).div_ceil(64) + 1];
+        // For each row, the carry from the previous 64 columns.
+        let mut carries = vec![0u64; a.len().div_ceil(64)];
+        let (mut columns_of, mut length) = ([0u64; 256], 0);
+        for (block, bytes) in b.chunks(64).enumerate() {
+            bytes.iter().enumerate().for_each(|(j, byte)| columns_of[usize::from(*byte)] |= 1 << j);
+            // A set bit marks a column at which the length does not grow.
+            let mut flat = u64::MAX;
+            for (i, byte) in a.iter().enumerate().take_while(|_| watchdog.tick(4)) {
+                let (equal, carry) = (columns_of[usize::from(*byte)], &mut carries[i / 64]);
+                let (sum, carries_on) =
+                    flat.carrying_add(flat & equal, *carry >> (i % 64) & 1 == 1);
+                *carry = *carry & !(1 << (i % 64)) | u64::from(carries_on) << (i % 64);
+                flat = sum | flat & !equal;
+                // Where the bytes differ, the length can only have grown from the cell above.
+                let cell = i * width + block * 64;
+                let grown = u128::from(!flat) << (cell % 64);
+                up[cell / 64] |= grown as u64;
+                up[cell / 64 + 1] |= (grown >> 64) as u64;
             }
-            std::mem::swap(&mut above, &mut row);
+            length += flat.count_zeros();
+            bytes.iter().for_each(|byte| columns_of[usize::from(*byte)] = 0);
         }
-        Self { up, width, length: above[width] }
+        Self { up, width, length }
     }
 
     /// Walks back from the end, and calls `found` with each pair of equal bytes on the way.
@@ -187,5 +196,48 @@ impl Match {
             reply.push(number::reply(self.length));
         }
         Reply::Array(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::TestRunner;
+
+    use super::*;
+
+    /// Returns the matched positions from the end, by the textbook's table of lengths.
+    fn textbook(a: &[u8], b: &[u8]) -> Vec<(usize, usize)> {
+        let mut table = vec![vec![0; b.len() + 1]; a.len() + 1];
+        for (i, j) in (0..a.len()).flat_map(|i| (0..b.len()).map(move |j| (i, j))) {
+            let without = table[i][j + 1].max(table[i + 1][j]);
+            table[i + 1][j + 1] = if a[i] == b[j] { table[i][j] + 1 } else { without };
+        }
+        let (mut i, mut j, mut found) = (a.len(), b.len(), Vec::new());
+        while i > 0 && j > 0 {
+            if a[i - 1] == b[j - 1] {
+                (i, j) = (i - 1, j - 1);
+                found.push((i, j));
+            } else if table[i - 1][j] > table[i][j - 1] {
+                i -= 1;
+            } else {
+                j -= 1;
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn bit_parallel_table_finds_the_matches_of_the_full_table() {
+        let text = || prop_oneof![vec(0..3_u8, 0..200), vec(0..40_u8, 0..200)];
+        let check = |(a, b): (Vec<u8>, Vec<u8>)| {
+            let (table, mut found) = (LengthTable::new(&a, &b, &Watchdog::new(None)), Vec::new());
+            table.walk(&a, &b, |i, j| found.push((i, j)));
+            prop_assert_eq!(table.length as usize, found.len());
+            prop_assert_eq!(found, textbook(&a, &b));
+            Ok(())
+        };
+        TestRunner::deterministic().run(&(text(), text()), check).unwrap();
     }
 }

@@ -10,6 +10,7 @@
 //! A client can store any string here. [`View::of`] checks the header and length. [`View::check`]
 //! and [`Registers::join`] also check that sparse runs cover exactly all registers.
 
+mod dense;
 pub(crate) mod estimate;
 mod sparse;
 
@@ -149,11 +150,7 @@ impl Registers {
     pub(crate) fn join(&mut self, view: &View<'_>) -> Result<(), Reply> {
         view.check()?;
         if view.is_dense() {
-            let fours = view.registers().as_chunks::<3>().0;
-            for (mine, [a, b, c]) in self.0.as_chunks_mut::<4>().0.iter_mut().zip(fours) {
-                let four = [a & 0x3f, a >> 6 | b << 2 & 0x3f, b >> 4 | c << 4 & 0x3f, c >> 2];
-                *mine = std::array::from_fn(|at| mine[at].max(four[at]));
-            }
+            dense::join(&mut self.0, view.registers());
             return Ok(());
         }
         let mut rest = &mut self.0[..];
@@ -173,17 +170,34 @@ impl Registers {
     }
 
     /// Returns the index and rank of each non-empty register, in order.
-    pub(crate) fn places(&self) -> impl Iterator<Item = (usize, u8)> {
-        self.iter().enumerate().filter(|(_, rank)| *rank > 0)
+    fn places(&self) -> impl Iterator<Item = (usize, u8)> {
+        // Few registers are in use if a value is sparse, so empty blocks are skipped whole.
+        let blocks = (0..).step_by(16).zip(self.0.as_chunks::<16>().0);
+        let used = blocks.filter(|(_, block)| **block != [0; 16]);
+        used.flat_map(|(first, block)| (first..).zip(*block)).filter(|(_, rank)| *rank > 0)
+    }
+
+    /// Raises all registers of a valid or empty value that was [joined](Self::join) to these.
+    pub(crate) fn store(&self, bytes: &mut BytesMut, must_be_dense: bool) {
+        if must_be_dense {
+            self.overwrite(bytes);
+            bytes[HEADER_BYTES - 1] |= OUT_OF_DATE;
+        } else {
+            raise(bytes, self.places());
+        }
+    }
+
+    /// Makes a valid or empty value dense, with these registers. The cached count is kept.
+    fn overwrite(&self, bytes: &mut BytesMut) {
+        begin(bytes);
+        bytes[FORM_AT] = DENSE;
+        bytes.resize(DENSE_BYTES, 0);
+        dense::pack(&self.0, &mut bytes[HEADER_BYTES..]);
     }
 
     /// Estimates the cardinality.
     pub(crate) fn estimate(&self) -> u64 {
-        let mut registers_of_rank = [0; 64];
-        for rank in &self.0 {
-            registers_of_rank[usize::from(*rank & 0x3f)] += 1;
-        }
-        estimate(&registers_of_rank)
+        estimate(&dense::histogram(&self.0))
     }
 }
 
@@ -215,12 +229,7 @@ pub(crate) fn make_dense(bytes: &mut BytesMut) {
     }
     let mut registers = Registers::default();
     registers.join(&view).expect("the caller validated the registers");
-    bytes.truncate(HEADER_BYTES);
-    bytes[FORM_AT] = DENSE;
-    bytes.resize(DENSE_BYTES, 0);
-    for (index, rank) in registers.places() {
-        set_dense_register(&mut bytes[HEADER_BYTES..], index, rank);
-    }
+    registers.overwrite(bytes);
 }
 
 /// Initialises an empty string as a HyperLogLog with all registers zero.
