@@ -14,8 +14,8 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use crate::resp::codec::encode::{self, Encoder, Protocol, Step};
 use crate::resp::shared::mailbox::Frame;
 
-/// The most bytes of replies in one write. Other tasks run between two writes, so that hundreds of
-/// clients fetching large values cannot delay heartbeats.
+/// The most bytes of replies in one write, unless there are few connections. Other tasks run
+/// between two writes, so that hundreds of clients fetching large values cannot delay heartbeats.
 const WRITE_BYTES_MAX: usize = 16 << 10;
 /// The largest buffer that an idle connection keeps. There may be ten thousand of them.
 const IDLE_CAPACITY_MAX: usize = 16 << 10;
@@ -65,6 +65,14 @@ impl Output {
     pub(super) fn raise_quantum(&mut self, bytes: usize) -> usize {
         self.quantum_bytes = bytes.max(WRITE_BYTES_MAX);
         self.quantum_bytes
+    }
+
+    /// Allows writes as large as leaves time for the other connections, which may all write before
+    /// the next heartbeat. Each system call costs as much as copying tens of kilobytes.
+    pub(super) fn share_writes_with(&mut self, connections: usize) {
+        const ALL_WRITES_BYTES: usize = 2 << 20;
+        const CONNECTIONS_MIN: usize = 4;
+        self.raise_quantum(ALL_WRITES_BYTES / connections.max(CONNECTIONS_MIN));
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {

@@ -357,6 +357,7 @@ impl Sink for Socket<'_> {
             let Some((step, protocol)) = self.output.take_unfinished() else { break };
             if let Step::Large(value) = step {
                 self.context.count_output(value.len());
+                self.output.share_writes_with(self.context.shared.clients.len());
                 self.output.queue_large(value);
                 self.write_unsent(false).await?;
             }
