@@ -12,6 +12,7 @@ mod departures;
 mod diagnosis;
 mod differences;
 mod differential;
+mod elements;
 mod fairness;
 mod in_flight;
 mod json;

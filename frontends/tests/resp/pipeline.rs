@@ -73,11 +73,16 @@ async fn order_dependent_session_command_runs_after_the_pending_batch() {
 }
 
 #[tokio::test]
-async fn heavy_commands_get_their_own_batch() {
-    let kv = Memory::counting();
-    let input = [words("SET a 1"), words("KEYS *"), words("LCS a b"), words("GET a")].concat();
-    assert_eq!(talk(&kv, &input).await, b":1\r\n:2\r\n:3\r\n:4\r\n");
-    assert_eq!(kv.batches(), [1, 1, 1, 1]);
+async fn heavy_commands_share_a_batch_only_with_reads_and_only_if_they_have_an_estimate() {
+    for (calls, batches) in [
+        ("SET a 1|KEYS *|LCS a b|GET a|SET a 2", &[1, 3, 1][..]),
+        ("GET a|PFSELFTEST|GET a", &[1, 1, 1]),
+        ("EVAL_RO s 0|KEYS *|EVAL_RO s 0", &[1, 1, 1]),
+    ] {
+        let kv = Memory::counting();
+        talk(&kv, &calls.split('|').flat_map(words).collect::<Vec<_>>()).await;
+        assert_eq!(kv.batches(), batches, "{calls}");
+    }
 }
 
 #[tokio::test]

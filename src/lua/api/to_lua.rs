@@ -2,7 +2,8 @@
 
 use raftkv_frontends::resp::encode::Protocol;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::reply::shortest_text;
+use raftkv_storage::keyspace::reply::shortest;
+use raftkv_storage::keyspace::resp::ONLY_FOR_RESP;
 
 use super::errors::push_error;
 use crate::vm::stack::Stack;
@@ -21,7 +22,7 @@ pub(super) fn push_reply(stack: &mut Stack<'_>, reply: &Reply, protocol: Protoco
         (Reply::Null | Reply::NullArray, Resp2) => stack.push_boolean(false),
         (Reply::Null | Reply::NullArray, Resp3) => stack.push_nil(),
         (Reply::Double(value) | Reply::Decimal(value), Resp2) => {
-            stack.push_string(shortest_text(*value));
+            stack.push_string(shortest(*value).as_bytes());
         }
         (Reply::Double(value) | Reply::Decimal(value), Resp3) => {
             stack.push_number(*value);
@@ -57,6 +58,7 @@ pub(super) fn push_reply(stack: &mut Stack<'_>, reply: &Reply, protocol: Protoco
         (Reply::BigNumber(text) | Reply::Formatted(_, text) | Reply::ReadReport(text), _) => {
             stack.push_string(text)
         }
+        (Reply::Encoded(_), _) => unreachable!("{ONLY_FOR_RESP}"),
     }
 }
 

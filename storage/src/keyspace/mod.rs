@@ -56,7 +56,7 @@ pub use engine::view::View;
 pub use primitives::db_index::DbIndex;
 pub use primitives::reply;
 pub use primitives::reply::Reply;
-pub use primitives::{glob, panics, reply_codec};
+pub use primitives::{glob, panics, reply_codec, resp};
 
 /// Users, ACL rules and the permission check.
 pub mod acl {

@@ -42,6 +42,7 @@ mod options;
 mod ordered_index;
 mod patterns;
 mod rdb;
+mod read_cost;
 mod replies;
 mod reserve;
 mod reshard;

@@ -6,6 +6,7 @@ use axum::http::HeaderMap;
 use base64::display::Base64Display;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::shortest_text;
+use raftkv_storage::keyspace::resp::ONLY_FOR_RESP;
 use serde::{Serialize, Serializer};
 
 use crate::http::message::error::Failure;
@@ -62,6 +63,7 @@ impl Serialize for Json<'_> {
             | Reply::BigNumber(bytes)
             | Reply::Formatted(_, bytes)
             | Reply::ReadReport(bytes) => string(bytes, serializer),
+            Reply::Encoded(_) => unreachable!("{ONLY_FOR_RESP}"),
             // Clients cannot decode an object within a result.
             Reply::Error(text) => string(text, serializer),
             Reply::Array(items) | Reply::Set(items) => {

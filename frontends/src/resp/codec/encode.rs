@@ -17,34 +17,14 @@ use std::vec;
 
 use bytes::{Bytes, BytesMut};
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::reply::shortest_text;
+pub use raftkv_storage::keyspace::resp::Protocol;
+use raftkv_storage::keyspace::resp::{Encoded, double, line};
+pub(crate) use raftkv_storage::keyspace::resp::{bulk, length};
 use redis_protocol::resp3::encode::complete::extend_encode_borrowed;
 use redis_protocol::resp3::types::{BorrowedFrame, VerbatimStringFormat};
 use redis_protocol::{resp2, resp3};
 
 use crate::large;
-
-/// The protocol version, which a client selects with HELLO.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Protocol {
-    /// RESP2, the initial protocol of a connection.
-    #[default]
-    Resp2,
-    /// RESP3, which adds maps, sets and doubles, and has a single null.
-    Resp3,
-}
-
-impl Protocol {
-    /// Returns the type byte of an out-of-band message. RESP2 uses a plain array.
-    pub(crate) fn push_marker(self) -> u8 {
-        if self == Self::Resp3 { b'>' } else { b'*' }
-    }
-
-    /// Returns the number by which HELLO selects the protocol.
-    pub(crate) fn version(self) -> i64 {
-        if self == Self::Resp3 { 3 } else { 2 }
-    }
-}
 
 /// Values of at least this size are written without a copy.
 const LARGE_BYTES: usize = 32 * 1024;
@@ -60,9 +40,11 @@ pub struct Encoder {
 enum Unencoded {
     One(Reply),
     Items(vec::IntoIter<Reply>),
-    Pairs(vec::IntoIter<(Reply, Reply)>),
-    /// Pairs that each become an array of two.
-    Nested(vec::IntoIter<(Reply, Reply)>),
+    Pairs {
+        pairs: vec::IntoIter<(Reply, Reply)>,
+        /// Whether each pair becomes an array of two.
+        are_nested: bool,
+    },
     LineEnd,
 }
 
@@ -71,7 +53,7 @@ impl Unencoded {
         match self {
             Self::One(reply) => large::are_many([reply]),
             Self::Items(items) => large::are_many(items.as_slice()),
-            Self::Pairs(pairs) | Self::Nested(pairs) => {
+            Self::Pairs { pairs, .. } => {
                 large::are_many(pairs.as_slice().iter().flat_map(|(one, other)| [one, other]))
             }
             Self::LineEnd => false,
@@ -124,16 +106,31 @@ impl Encoder {
                 return Step::Full;
             }
             let next = match innermost {
-                Unencoded::Items(items) => items.next(),
-                Unencoded::Pairs(pairs) => pairs.next().map(|(key, value)| {
-                    self.pending.push(Unencoded::One(value));
-                    key
-                }),
-                Unencoded::Nested(pairs) => pairs.next().map(|(first, second)| {
-                    length(b'*', 2, out);
-                    self.pending.push(Unencoded::One(second));
-                    first
-                }),
+                Unencoded::Items(items) => {
+                    while let Some(item) = items.as_slice().first().filter(|it| is_short(it)) {
+                        short(item, protocol, out);
+                        items.next();
+                        if out.len() >= limit {
+                            return Step::Full;
+                        }
+                    }
+                    items.next()
+                }
+                Unencoded::Pairs { pairs, are_nested } => match pairs.next() {
+                    Some((first, second)) => {
+                        if *are_nested {
+                            length(b'*', 2, out);
+                        }
+                        if is_short(&first) {
+                            short(&first, protocol, out);
+                            Some(second)
+                        } else {
+                            self.pending.push(Unencoded::One(second));
+                            Some(first)
+                        }
+                    }
+                    None => None,
+                },
                 Unencoded::One(_) | Unencoded::LineEnd => match self.pending.pop() {
                     Some(Unencoded::One(reply)) => Some(reply),
                     _ => {
@@ -171,25 +168,18 @@ impl Encoder {
                 frame(&BorrowedFrame::VerbatimString { data, format, attributes: None }, out);
             }
             Reply::Verbatim(bytes) => return self.bulk(bytes, out),
-            Reply::Double(value) | Reply::Decimal(value) if resp3 => {
-                line(b',', shortest_text(value).as_bytes(), out);
-            }
-            Reply::Double(value) | Reply::Decimal(value) => {
-                bulk(shortest_text(value).as_bytes(), out)
-            }
+            Reply::Double(value) | Reply::Decimal(value) => double(value, protocol, out),
             Reply::Error(text) => error(&text, out),
-            Reply::Array(items) => self.items(b'*', items, out),
-            Reply::Set(items) => self.items(if resp3 { b'~' } else { b'*' }, items, out),
-            Reply::ByKey(pairs) if !resp3 => self.nested(pairs, out),
-            Reply::Map(pairs) | Reply::ByKey(pairs) => {
-                let (kind, parts) = if resp3 { (b'%', 1) } else { (b'*', 2) };
-                length(kind, pairs.len() * parts, out);
-                self.pending.push(Unencoded::Pairs(pairs.into_iter()));
+            Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::ByKey(_) => {
+                self.begin_aggregate(reply, 0, resp3, out);
             }
-            Reply::Pairs(pairs) if resp3 => self.nested(pairs, out),
-            Reply::Pairs(pairs) => {
-                length(b'*', pairs.len() * 2, out);
-                self.pending.push(Unencoded::Pairs(pairs.into_iter()));
+            Reply::Encoded(encoded) => {
+                let Encoded { count, bytes, rest } = *encoded;
+                self.begin_aggregate(rest, count, resp3, out);
+                if bytes.len() >= LARGE_BYTES {
+                    return Some(bytes.freeze());
+                }
+                out.extend_from_slice(&bytes);
             }
             Reply::Status(text) => status(&without_line_breaks(&text), out),
             Reply::Boolean(data) if resp3 => {
@@ -210,14 +200,29 @@ impl Encoder {
         None
     }
 
-    fn items(&mut self, kind: u8, items: Vec<Reply>, out: &mut BytesMut) {
-        length(kind, items.len(), out);
-        self.pending.push(Unencoded::Items(items.into_iter()));
-    }
-
-    fn nested(&mut self, pairs: Vec<(Reply, Reply)>, out: &mut BytesMut) {
-        length(b'*', pairs.len(), out);
-        self.pending.push(Unencoded::Nested(pairs.into_iter()));
+    /// Encodes the header of an aggregate that has `earlier` items before those of `reply`.
+    #[inline]
+    fn begin_aggregate(&mut self, reply: Reply, earlier: usize, resp3: bool, out: &mut BytesMut) {
+        // The type byte, the parts that the header counts per item, and whether pairs are arrays.
+        let (kind, parts, are_nested) = match (&reply, resp3) {
+            (Reply::Set(_), true) => (b'~', 1, false),
+            (Reply::Map(_) | Reply::ByKey(_), true) => (b'%', 1, false),
+            (Reply::Map(_) | Reply::Pairs(_), false) => (b'*', 2, false),
+            _ => (b'*', 1, true),
+        };
+        let (count, items) = match reply {
+            Reply::Array(items) | Reply::Set(items) => {
+                (items.len(), Unencoded::Items(items.into_iter()))
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+                (pairs.len(), Unencoded::Pairs { pairs: pairs.into_iter(), are_nested })
+            }
+            _ => unreachable!("the reply is an aggregate"),
+        };
+        length(kind, (earlier + count) * parts, out);
+        if count > 0 {
+            self.pending.push(items);
+        }
     }
 
     fn bulk(&mut self, bytes: Bytes, out: &mut BytesMut) -> Option<Bytes> {
@@ -228,6 +233,26 @@ impl Encoder {
         length(b'$', bytes.len(), out);
         self.pending.push(Unencoded::LineEnd);
         Some(bytes)
+    }
+}
+
+/// Returns whether [`short`] can encode a reply. Most items of aggregates are such replies.
+#[inline]
+fn is_short(reply: &Reply) -> bool {
+    match reply {
+        Reply::Bulk(bytes) => bytes.len() < LARGE_BYTES,
+        _ => matches!(reply, Reply::Integer(_) | Reply::Double(_)),
+    }
+}
+
+/// Encodes a string or a number, without the moves and the dispatch of [`Encoder::encode`].
+#[inline]
+fn short(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
+    match reply {
+        Reply::Bulk(bytes) => bulk(bytes, out),
+        Reply::Integer(value) => number(b':', *value, out),
+        Reply::Double(value) => double(*value, protocol, out),
+        _ => unreachable!("the reply is short"),
     }
 }
 
@@ -272,26 +297,8 @@ fn status(data: &[u8], out: &mut BytesMut) {
     frame(&BorrowedFrame::SimpleString { data, attributes: None }, out);
 }
 
-fn line(kind: u8, text: &[u8], out: &mut BytesMut) {
-    out.reserve(text.len() + 3);
-    out.extend_from_slice(&[kind]);
-    out.extend_from_slice(text);
-    out.extend_from_slice(b"\r\n");
-}
-
 pub(crate) fn number(kind: u8, value: i64, out: &mut BytesMut) {
     line(kind, itoa::Buffer::new().format(value).as_bytes(), out);
-}
-
-pub(crate) fn length(kind: u8, value: usize, out: &mut BytesMut) {
-    line(kind, itoa::Buffer::new().format(value).as_bytes(), out);
-}
-
-pub(crate) fn bulk(bytes: &[u8], out: &mut BytesMut) {
-    out.reserve(bytes.len() + 16);
-    length(b'$', bytes.len(), out);
-    out.extend_from_slice(bytes);
-    out.extend_from_slice(b"\r\n");
 }
 
 fn verbatim(format: [u8; 3], text: &[u8], out: &mut BytesMut) {

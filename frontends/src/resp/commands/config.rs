@@ -37,7 +37,7 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Resul
     Ok(match subcommand {
         "get" => {
             // A connection on another thread could store older replicated values meanwhile.
-            let parameters = shared.parameters.snapshot();
+            let parameters = shared.parameters.snapshot_for(args);
             store_replicated(&parameters, health);
             store_user_settings(&parameters, acl);
             if client.info().hides_cluster {

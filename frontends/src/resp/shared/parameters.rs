@@ -243,6 +243,16 @@ impl Parameters {
         Self(Mutex::new(self.0.lock().clone()))
     }
 
+    /// As [`Parameters::snapshot`], but may omit the parameters that CONFIG GET does not ask for.
+    pub(crate) fn snapshot_for(&self, asked: &[&[u8]]) -> Self {
+        if asked.iter().any(|name| is_pattern(name)) {
+            return self.snapshot();
+        }
+        let all = self.0.lock();
+        let found = asked.iter().filter_map(|name| find(&all, name));
+        Self(Mutex::new(found.map(|(name, parameter)| (name, parameter.clone())).collect()))
+    }
+
     /// CONFIG GET: returns each matching parameter once. An exact name is echoed as the client
     /// spelled it.
     pub(crate) fn get(&self, asked: &[&[u8]]) -> Reply {

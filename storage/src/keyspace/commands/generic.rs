@@ -69,7 +69,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .names_keys()
         .demand(Demand::AtMost(demand::all_keys))
         .with(&[F::CAT_DANGEROUS, F::HEAVY])
-        .counted_by(|reader, args| reader.store.len().checked_mul(1 + args.first()?.len() / 64))
+        .counted_by(super::scan::keys_work)
         .since("1.0.0")
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
     Spec::read(70, "scan", -2, scan)
@@ -122,6 +122,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .only_inspects()
         .flags_only(&[])
         .work(WHOLE)
+        .counted_by(|reader, _| reader.cluster.level.reports_footprints().then_some(0))
         .reports_misses_if(|_| false)
         .doc("server", "4.0.0")
         .contains(MEMORY),
@@ -334,7 +335,7 @@ fn owners(value: Value<'_>) -> i64 {
     }
 }
 
-/// `MEMORY USAGE key [SAMPLES count]`. The whole value is counted, regardless of SAMPLES.
+/// `MEMORY USAGE key [SAMPLES count]`. The size of the whole value is known without a sample.
 fn memory(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     container::subcommand("memory", MEMORY, args.from(0))?;
     let mut options = args.from(2).iter();
@@ -346,5 +347,6 @@ fn memory(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
             return Err(SYNTAX);
         }
     }
-    Ok(reader.get(args.at(1)).map_or(Reply::Null, |item| number::reply(item.memory_bytes())))
+    let bytes = reader.get(args.at(1)).map(|item| item.memory_bytes(reader.cluster.level));
+    Ok(bytes.map_or(Reply::Null, number::reply))
 }

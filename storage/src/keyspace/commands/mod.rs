@@ -7,6 +7,7 @@
 
 mod bitmaps;
 mod dump;
+mod elements;
 mod events;
 mod expire;
 pub(crate) mod generic;

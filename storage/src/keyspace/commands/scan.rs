@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 
+use super::elements::Elements;
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -15,7 +16,7 @@ use crate::keyspace::primitives::reply::{Reply, SYNTAX, TOO_MANY_STEPS};
 use crate::keyspace::primitives::supervisor::Watchdog;
 use crate::keyspace::primitives::{glob, hash};
 use crate::keyspace::spec::args::{Args, at, from, upper};
-use crate::keyspace::values::members::HEAD_BYTES;
+use crate::keyspace::values::members;
 use crate::keyspace::values::sequence::{Piece, Sequence};
 
 /// The low hash bits that a cursor omits. Many clients store a cursor in a JavaScript number, which
@@ -53,6 +54,18 @@ pub(super) fn keys(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
         return Err(TOO_MANY_STEPS);
     }
     Ok(found)
+}
+
+/// Returns the most work of KEYS, unless there are too many keys to look at. A match may compare
+/// each byte of the pattern with each byte of a key.
+pub(super) fn keys_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    const KEYS_MAX: usize = 4096;
+    const STEPS_PER_ELEMENT: usize = 256;
+    let pattern_bytes = args.first().filter(|_| reader.store.len() <= KEYS_MAX)?.len();
+    reader.store.iter().try_fold(0_usize, |work, item| {
+        let steps = pattern_bytes.checked_mul(1 + item.key().len())?;
+        work.checked_add(1 + steps / STEPS_PER_ELEMENT)
+    })
 }
 
 /// Returns the keys of some items as an array, if it fits into working memory.
@@ -179,7 +192,7 @@ impl<'a> ScanOptions<'a> {
 pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let cursor = cursor(reader, args.at(0))?;
     let options = ScanOptions::parse(args.from(1), ScanTarget::Keys, reader.cluster.level)?;
-    let mut found = Vec::new();
+    let mut found = Elements::new(reader, 0);
     let mut next_cursor = 0;
     let mut last = None;
     let mut steps = 0;
@@ -197,8 +210,8 @@ pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
         }
         last = Some(cursor);
         if is_live(item) && reader.shows(item.key()) && options.wants(item, &mut steps) {
-            found.push(Reply::Bulk(item.key_bytes()));
-            found.extend(options.with_types.then(|| Reply::Simple(item.value().type_name())));
+            found.push(&item);
+            found.extend(options.with_types.then(|| item.value().type_name()).into_iter());
         }
     }
     Ok(reply(next_cursor, found))
@@ -232,8 +245,9 @@ pub(super) fn cursor(reader: &Reader<'_>, text: &[u8]) -> Result<u64, Reply> {
 }
 
 /// Returns the reply of SCAN and its relatives.
-pub(super) fn reply(next_cursor: u64, found: Vec<Reply>) -> Reply {
-    Reply::Array(vec![Reply::bulk(next_cursor.to_string()), Reply::Array(found)])
+pub(super) fn reply(next_cursor: u64, found: Elements<Reply>) -> Reply {
+    let cursor = Reply::bulk(itoa::Buffer::new().format(next_cursor));
+    Reply::Array(vec![cursor, found.finish(Reply::Array)])
 }
 
 /// Runs one step of HSCAN, SSCAN or ZSCAN on a value in hash order, and returns the next cursor.
@@ -247,15 +261,10 @@ pub(super) fn large<'a>(
 ) -> u64 {
     // This cursor was never returned, so the scan ends.
     let Ok(cursor) = u32::try_from(cursor) else { return 0 };
-    let start = entries.partition_point(|entry| entry[..HEAD_BYTES] < cursor.to_be_bytes()[..]);
-    let head_of = |entry: &[u8]| {
-        let mut head = [0; HEAD_BYTES];
-        head.copy_from_slice(&entry[..HEAD_BYTES]);
-        u32::from_be_bytes(head)
-    };
+    let start = members::count_below(entries, cursor);
     let (mut steps, mut last) = (0, None);
     for (seen, entry) in entries.iter_from(start).enumerate() {
-        let head = head_of(entry.as_bytes());
+        let head = members::hash_of(entry.as_bytes());
         if options.is_enough(seen, steps) && last != Some(head) {
             return u64::from(head);
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use super::level::FeatureLevel;
 use super::record::{Content, Exclusive, Form, Record, SHORT_BYTES_MAX};
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::values::collection::{Collection, Kind};
@@ -128,9 +129,12 @@ impl Item {
         footprint::key(key_end, self.record.form().has_deadline) + value
     }
 
-    /// Returns the approximate size in bytes, without allocator overhead.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    /// Returns the approximate size in bytes, in O(1) from feature level 11 on.
+    pub(crate) fn memory_bytes(&self, level: FeatureLevel) -> usize {
         let content = |value: &Owned| match value {
+            Owned::Collection(collection) if level.reports_footprints() => {
+                collection.content().footprint()
+            }
             // A document takes several times its encoded size.
             Owned::Collection(Collection::Document(document)) => document.root().footprint(),
             other => other.as_value().content_bytes(),
@@ -357,7 +361,7 @@ mod tests {
     #[test]
     fn a_small_item_has_32_bytes_of_overhead() {
         let item = Item::new(0, b"key", written(b"value", 1));
-        assert_eq!(item.memory_bytes(), 32 + b"keyvalue".len());
+        assert_eq!(item.memory_bytes(FeatureLevel::LATEST), 32 + b"keyvalue".len());
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::tables::Tables;
 use super::trie::Store;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::resp::Protocol;
 use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::search::catalog::{COMPLETE, Listing};
 use crate::keyspace::search::index::Index as SearchIndex;
@@ -40,6 +41,8 @@ pub struct Reader<'a> {
     pub(crate) supervisor: Option<&'a dyn Supervisor>,
     /// The user for whom the command runs. `None` while a log entry is applied.
     pub(crate) user: Option<&'a User>,
+    /// The protocol in which the command may encode its reply, if only a RESP client sees it.
+    pub(crate) protocol: Option<Protocol>,
 }
 
 impl<'a> Reader<'a> {
@@ -64,6 +67,7 @@ impl<'a> Reader<'a> {
             memory_left: usize::MAX,
             supervisor: None,
             user: None,
+            protocol: None,
         }
     }
 

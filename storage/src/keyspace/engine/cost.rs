@@ -59,17 +59,17 @@ impl Cost {
 
 /// Estimates reads. Short reads of constant cost are not even decoded.
 pub(super) fn of_reads(reader: &Reader<'_>, reads: &Reads, elements_max: usize) -> Cost {
-    if reads.is_heavy() {
+    if reads.is_isolated {
         Cost::Heavy
-    } else if reads.may_walk || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES {
+    } else if reads.is_heavy || reads.may_walk || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES
+    {
         of_commands(reader, None, reads.commands(), None, elements_max)
     } else {
         Cost::Light(0)
     }
 }
 
-/// Estimates a step of a joined batch. It runs on the script thread, so a heavy command is cheap if
-/// it visits few elements.
+/// Estimates a step of a joined batch.
 pub(super) fn of_step(
     reader: &Reader<'_>,
     batch: &Batch,
@@ -79,12 +79,6 @@ pub(super) fn of_step(
     // Below the limit, an estimate trusts a count such as that of LRANGE 0 9999, even for a short
     // list. A pipeline adds up many estimates, so it first asks for a close one.
     const FEW_ELEMENTS: usize = 128;
-    let ([mut first, _], mut args) = (batch.commands(), Args::default());
-    if let Some(spec) = batch.first_spec().filter(|spec| spec.is_heavy() && batch.len() == 1) {
-        first.next(&mut args).ok()?;
-        let elements = spec.cost.counted_by?(&reader.select(first.db()), args.from(0));
-        return elements.filter(|elements| *elements <= elements_max);
-    }
     let cost = |commands: Commands<'_>| {
         [FEW_ELEMENTS.min(elements_max), elements_max].into_iter().find_map(|limit| {
             of_commands(reader, None, commands.clone(), Some(messages), limit).elements()
@@ -163,10 +157,15 @@ fn add_up<'a>(
     while let Ok(Some((spec, count))) = commands.skip() {
         let before = total;
         total = total.saturating_add(count);
-        if total > elements_max || spec.is_heavy() {
+        if total > elements_max {
             return None;
         }
-        if has_variable_cost(spec) || drift.has_indexes && spec.is_write() {
+        if spec.is_heavy() {
+            // An earlier write may have made its keys large.
+            let count = spec.cost.counted_by.filter(|_| !has_written)?;
+            here.next(&mut args).ok()?;
+            total = total.saturating_add(count(&reader.select(here.db()), args.from(0))?);
+        } else if has_variable_cost(spec) || drift.has_indexes && spec.is_write() {
             let earlier_bytes = all.rest.len() - here.rest.len();
             let _ = here.next(&mut args);
             let reader = reader.select(here.db());

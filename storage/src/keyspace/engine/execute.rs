@@ -416,7 +416,8 @@ fn run_reads<const CATCHES: bool>(
 ) -> (Vec<Reply>, Lookups) {
     let Reader { cluster, now, .. } = reader;
     let user = reads.caller.as_deref().map(Caller::user);
-    let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed, user, ..reader };
+    let (clock, seed, protocol) = (clock_ms.max(now), reads.seed, reads.protocol);
+    let mut reader = Reader { clock, seed, user, protocol, ..reader };
     if let Some(entry_ms) = reads.next_entry_ms {
         let entry_ms = entry_ms.get().saturating_add_signed(cluster.clock_offset_ms);
         reader.expiry_time = reader.expiry_time.max(entry_ms);

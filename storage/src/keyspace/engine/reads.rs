@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use super::entry::{Commands, EntryHeader};
+use crate::keyspace::primitives::resp::Protocol;
 use crate::keyspace::users::caller::Caller;
 
 /// Encoded read commands, in order.
@@ -23,6 +24,8 @@ pub struct Reads {
     pub(super) next_entry_ms: Option<NonZeroU64>,
     pub(super) caller: Option<Arc<Caller>>,
     pub(super) wants_report: bool,
+    /// The protocol in which replies may be encoded.
+    pub(super) protocol: Option<Protocol>,
 }
 
 impl Reads {
@@ -32,8 +35,8 @@ impl Reads {
         self.bytes.is_empty()
     }
 
-    /// Returns whether one of them may be slow (`KEYS`, `LCS`, a listing), so that they must run on
-    /// a view, on a worker thread.
+    /// Returns whether one of them may be slow (`KEYS`, `LCS`, a listing), so that they may have to
+    /// run on a view, on a worker thread.
     #[must_use]
     pub fn is_heavy(&self) -> bool {
         self.is_heavy

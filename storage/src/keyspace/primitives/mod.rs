@@ -15,6 +15,7 @@ pub mod panics;
 pub(super) mod random;
 pub mod reply;
 pub mod reply_codec;
+pub mod resp;
 pub(super) mod supervisor;
 pub(super) mod timeout;
 pub(super) mod varint;

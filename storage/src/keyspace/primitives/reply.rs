@@ -4,7 +4,10 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::float::grisu;
+pub use super::float::text::{
+    NumberText, double, double_text, shortest, shortest_text, significant,
+};
+use super::resp::Encoded;
 
 /// The most bytes of an unknown name that Redis quotes in an error.
 pub const SHOWN_BYTES: usize = 128;
@@ -58,6 +61,8 @@ pub enum Reply {
     /// Not a reply, but the encoded report that may follow the replies to a tracking client. The
     /// frontend removes it, so no client receives it.
     ReadReport(Bytes),
+    /// An aggregate that is partly in its RESP encoding. Only the RESP frontend asks for it.
+    Encoded(Box<Encoded>),
 }
 
 // The limit on forwarded replies is in units of `Reply::bytes`, which all releases must agree on.
@@ -112,6 +117,7 @@ impl Reply {
             }
             Self::Formatted(format, text) => 3 + (format.len() + text.len()) / 1024,
             Self::Boolean(_) | Self::ByProtocol(_) => 3,
+            Self::Encoded(encoded) => encoded.bytes.len() / 1024,
             _ => 1,
         };
         *left = left.saturating_sub(own);
@@ -125,6 +131,7 @@ impl Reply {
                     pairs.any(|(one, other)| one.take_from(left) || other.take_from(left))
                 }
                 Self::ByProtocol(shapes) => shapes.iter().any(|shape| shape.take_from(left)),
+                Self::Encoded(encoded) => encoded.rest.take_from(left),
                 _ => false,
             }
     }
@@ -150,6 +157,7 @@ impl Reply {
             Self::Formatted(format, text) => TAGGED + format.len() + text.len(),
             Self::Boolean(_) => TAGGED,
             Self::ByProtocol(shapes) => TAGGED + shapes.iter().map(Self::bytes).sum::<usize>(),
+            Self::Encoded(encoded) => encoded.bytes.len() + encoded.rest.bytes(),
         };
         size_of::<Self>() + inner
     }
@@ -210,67 +218,6 @@ impl Reply {
 #[must_use]
 pub fn until_nul(text: &[u8]) -> &[u8] {
     text.split(|byte| *byte == 0).next().unwrap_or_default()
-}
-
-/// Formats a number as Redis does since 7.2: with few digits that parse back to the same value.
-#[must_use]
-pub fn shortest_text(value: f64) -> String {
-    const INTEGER_MAX: f64 = (1u64 << 62) as f64;
-    if value == 0.0 || !value.is_finite() {
-        return double_text(value);
-    }
-    if value.trunc() == value && value.abs() <= INTEGER_MAX {
-        return (value as i64).to_string();
-    }
-    let (digits, exponent) = grisu::decimal(value.abs());
-    let (sign, digits) = (if value < 0.0 { "-" } else { "" }, digits.to_string());
-    let zeros = |count: i32| "0".repeat(count.unsigned_abs() as usize);
-    // The number of digits before the decimal point.
-    let point = exponent + digits.len() as i32;
-    if (0..8).contains(&exponent) {
-        format!("{sign}{digits}{}", zeros(exponent))
-    } else if exponent >= 0 || exponent <= -7 && (point - 1).abs() >= 4 {
-        let (first, rest) = digits.split_at(1);
-        format!("{sign}{first}{}{rest}e{:+}", if rest.is_empty() { "" } else { "." }, point - 1)
-    } else if point <= 0 {
-        format!("{sign}0.{}{digits}", zeros(point))
-    } else {
-        let (whole, fraction) = digits.split_at(point as usize);
-        format!("{sign}{whole}.{fraction}")
-    }
-}
-
-/// The significant digits that distinguish any two doubles.
-const DIGITS: i32 = 17;
-
-/// Formats a number as C's `%.17g`, which Redis 7.0 uses.
-#[must_use]
-pub fn double_text(value: f64) -> String {
-    significant_text(value, DIGITS)
-}
-
-/// Formats a number as C's `%g` with this precision.
-pub(crate) fn significant_text(value: f64, precision: i32) -> String {
-    if value.is_nan() {
-        return "nan".to_owned();
-    }
-    if value.is_infinite() {
-        return if value > 0.0 { "inf" } else { "-inf" }.to_owned();
-    }
-    let scientific = format!("{value:.precision$e}", precision = precision as usize - 1);
-    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    if (-4..precision).contains(&exponent) {
-        let fraction = usize::try_from(precision - 1 - exponent).unwrap_or(0);
-        return without_zeros(&format!("{value:.fraction$}")).to_owned();
-    }
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{}e{sign}{:02}", without_zeros(digits), exponent.unsigned_abs())
-}
-
-/// Strips the trailing zeros of a fraction.
-fn without_zeros(text: &str) -> &str {
-    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }
 
 /// Returns the error for a wrong number of arguments.

@@ -14,6 +14,7 @@
 use bytes::Bytes;
 
 use super::reply::Reply;
+use super::resp::ONLY_FOR_RESP;
 use super::varint;
 
 /// The deepest nesting that is decoded. Scripts must not return deeper replies.
@@ -109,6 +110,7 @@ pub(crate) fn put(reply: &Reply, output: &mut Vec<u8>) {
             put_list(&shapes[..], output);
         }
         Reply::ReadReport(report) => put_tagged_text(READ_REPORT, &[], report, output),
+        Reply::Encoded(_) => unreachable!("{ONLY_FOR_RESP}"),
     }
 }
 
@@ -149,7 +151,8 @@ fn type_of(reply: &Reply) -> u8 {
         | Reply::BigNumber(_)
         | Reply::Formatted(..)
         | Reply::ByProtocol(_)
-        | Reply::ReadReport(_) => b'y',
+        | Reply::ReadReport(_)
+        | Reply::Encoded(_) => b'y',
     }
 }
 

@@ -99,8 +99,11 @@ impl Builder {
 }
 
 fn put_back_length(bytes: &mut Vec<u8>, start: usize) {
-    let (length, end) = back_length(bytes.len() - start);
-    bytes.extend_from_slice(&length[end..]);
+    match back_length(bytes.len() - start) {
+        // Most entries are short, and a single byte needs no call to copy it.
+        ([.., only], 4) => bytes.push(only),
+        (length, end) => bytes.extend_from_slice(&length[end..]),
+    }
 }
 
 /// Returns whether all servers encode a string in the same way. Others are longer than 8 KiB.

@@ -28,13 +28,17 @@ pub(crate) fn serialize(
     expiry_time: u64,
     level: FeatureLevel,
 ) -> Result<Vec<u8>, Reply> {
-    let content_bytes = value.content_bytes();
-    if content_bytes > PAYLOAD_BYTES_MAX {
-        return Err(TOO_LONG);
-    }
+    /// A collection's content is never this many times its footprint.
+    const CONTENT_PER_FOOTPRINT_MAX: usize = 16;
     let capacity = match value {
-        Value::Str(_) => content_bytes,
-        Value::Collection(collection) => content_bytes.min(collection.content().footprint()),
+        Value::Str(string) => string.len(),
+        Value::Collection(collection) => collection.content().footprint(),
+    };
+    // Measuring the content takes a pass over it.
+    let may_be_too_long = capacity > PAYLOAD_BYTES_MAX / CONTENT_PER_FOOTPRINT_MAX;
+    let capacity = match may_be_too_long.then(|| value.content_bytes()) {
+        Some(bytes) if bytes > PAYLOAD_BYTES_MAX => return Err(TOO_LONG),
+        bytes => bytes.map_or(capacity, |bytes| bytes.min(capacity)),
     };
     let mut payload = Vec::with_capacity(capacity + 4 * CHECKSUM_BYTES);
     value::put(&mut payload, value, expiry_time, level.clamps_dumped_counters());

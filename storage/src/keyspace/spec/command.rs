@@ -260,11 +260,18 @@ impl Spec {
         matches!(self.handler, Handler::Session)
     }
 
-    /// Returns whether it always runs on a worker thread, like KEYS. A frontend gives it a batch of
-    /// its own, because after a write it would run as part of the log entry.
+    /// Returns whether it can take seconds, like KEYS. A frontend keeps it apart from writes and
+    /// scripts, because it would delay them on every node or on the script thread.
     #[must_use]
     pub fn is_heavy(&self) -> bool {
         self.flags.contains(Flags::HEAVY)
+    }
+
+    /// Returns whether it is heavy and has no estimate. It then runs on a worker thread, however
+    /// small its keys are, and a frontend gives it a batch of its own.
+    #[must_use]
+    pub fn is_always_heavy(&self) -> bool {
+        self.is_heavy() && self.cost.counted_by.is_none()
     }
 
     /// Returns whether it is a read whose run time depends on the size of its keys. A frontend
@@ -309,7 +316,10 @@ impl Spec {
 
     #[inline(never)]
     fn has_short_name(&self, name: &[u8]) -> bool {
-        self.short_name().as_bytes().eq_ignore_ascii_case(name)
+        let full = self.name.as_bytes();
+        full.len()
+            .checked_sub(name.len() + 1)
+            .is_some_and(|bar| full[bar] == b'|' && full[bar + 1..].eq_ignore_ascii_case(name))
     }
 
     /// Returns the subcommand that a call names, or else this command.
@@ -321,7 +331,10 @@ impl Spec {
     /// Returns the name without that of the container: `encoding` for `object|encoding`.
     #[must_use]
     pub fn short_name(&self) -> &'static str {
-        self.name.rsplit('|').next().unwrap_or(self.name)
+        self.name
+            .bytes()
+            .rposition(|byte| byte == b'|')
+            .map_or(self.name, |bar| &self.name[bar + 1..])
     }
 
     /// Returns the error for a wrong number of arguments.

@@ -161,7 +161,7 @@ impl List {
 
     /// Returns the index of the first equal element.
     pub(crate) fn position(&self, element: &[u8]) -> Option<usize> {
-        self.elements.iter().position(|piece| piece.as_bytes() == element)
+        self.elements.position(|other| other == element)
     }
 
     /// Removes up to `count` equal elements, starting from an end. Returns their number.

@@ -16,7 +16,7 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 
 use super::content::Content;
-use super::members::{self, HEAD_BYTES};
+use super::members::{self, HEAD_BYTES, Merge};
 use super::relocation::Relocation;
 use super::sequence::{Piece, Sequence, Sharer};
 use crate::keyspace::primitives::encoding::{corrupt, read_array};
@@ -86,6 +86,23 @@ impl Set {
 
     pub(crate) fn contains(&self, name: &[u8]) -> bool {
         self.find(name).is_some_and(|place| place.is_ok())
+    }
+
+    /// Returns a function that tells whether this set has a member of `other`. It must get those
+    /// members in storage order.
+    pub(crate) fn has_member_of<'a>(
+        &'a self,
+        other: &Self,
+    ) -> impl FnMut(&Member<'_>) -> bool + use<'a> {
+        let table = self.table().filter(|_| other.table().is_some());
+        let mut merge = table.and_then(|entries| Merge::new(entries, name_of, other.len()));
+        move |member| match (&mut merge, member) {
+            (Some(merge), Member::Entry(piece)) => {
+                let entry = piece.as_bytes();
+                merge.find(members::hash_of(entry), name_of(entry)).is_some()
+            }
+            _ => self.contains(&member.name()),
+        }
     }
 
     /// Returns the member at a position in storage order.
@@ -243,8 +260,9 @@ impl Set {
             }
             SetEncoding::Table => members::search(&self.entries, name_of, name),
             SetEncoding::Listpack => {
-                let mut entries = self.entries.iter();
-                entries.position(|entry| name_of(entry.as_bytes()) == name).ok_or(self.len())
+                let head = members::head(name);
+                let is_same = |entry: &[u8]| entry[..HEAD_BYTES] == head && name_of(entry) == name;
+                self.entries.position(is_same).ok_or(self.len())
             }
         })
     }

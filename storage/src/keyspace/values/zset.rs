@@ -78,6 +78,12 @@ impl<'a> Member<'a> {
         self.score
     }
 
+    /// Returns the name, in a form that a reply can share.
+    #[inline]
+    pub(crate) fn name_piece(&self) -> Piece<'a> {
+        self.piece.part(self.name.clone())
+    }
+
     /// Returns the name as bytes that can outlive the set.
     pub(crate) fn share_name(&self, sharer: &mut Sharer) -> Bytes {
         sharer.share(&self.piece, self.name.clone())
@@ -125,8 +131,8 @@ impl Zset {
 
     /// Converts scores of -0 to 0, which does not change the order.
     fn forget_minus_zero(&mut self) {
-        let start = self.partition_point(|score, _| score < 0.0);
-        for place in start..self.partition_point(|score, _| score <= 0.0) {
+        let start = self.count_below(|score| score < 0.0);
+        for place in start..self.count_below(|score| score <= 0.0) {
             let zero = self.at(place).filter(|member| is_minus_zero(member.score));
             if let Some(new) = zero.map(|member| entry(0.0, member.name())) {
                 self.by_score.replace(place, &new);
@@ -177,11 +183,19 @@ impl Zset {
         })
     }
 
+    /// As [`Zset::partition_point`] for a condition on the score, which visits only one leaf.
+    pub(crate) fn count_below(&self, is_before: impl Fn(f64) -> bool) -> usize {
+        let order = |score| if is_before(score) { Ordering::Less } else { Ordering::Greater };
+        let by_prefix = |bits| order(f64::from_bits(bits));
+        let place = self.by_score.search_by_prefix(by_prefix, |entry| order(split(entry).0));
+        place.unwrap_or_else(|place| place)
+    }
+
     /// Searches for a member. The result is valid until the next change.
     pub(crate) fn lookup(&self, name: &[u8]) -> Lookup {
         let (place, score) = match &self.by_member {
-            Some(by_member) => match find(by_member, name) {
-                Ok(place) => (place, by_member.get(place).map(|it| Member::by_member(it).score)),
+            Some(by_member) => match members::find(by_member, name_in_index, name) {
+                Ok((place, entry)) => (place, Some(Member::by_member(entry).score)),
                 Err(place) => (place, None),
             },
             None => self.walk_to(name).map_or((0, None), |(place, score)| (place, Some(score))),
@@ -261,9 +275,16 @@ impl Zset {
 
     /// Finds a member by linear search.
     fn walk_to(&self, name: &[u8]) -> Option<(usize, f64)> {
-        let mut members = self.by_score.iter().map(Member::by_score).enumerate();
-        let found = members.find(|(_, member)| member.name() == name);
-        found.map(|(place, member)| (place, member.score))
+        let mut score = 0.0;
+        let is_same = |entry: &[u8]| {
+            // Names often have the same length and prefix, and the last byte spares the comparison.
+            let is_same = entry.last() == name.last().or(entry.last()) && split(entry).1 == name;
+            if is_same {
+                score = split(entry).0;
+            }
+            is_same
+        };
+        self.by_score.position(is_same).map(|place| (place, score))
     }
 
     /// Returns the rank of a member with this score, or the rank at which to insert it.
@@ -332,7 +353,12 @@ fn score_in(bytes: &[u8]) -> f64 {
 
 /// Returns the position of a member in the index, or the position at which to insert it.
 fn find(by_member: &Sequence, name: &[u8]) -> Result<usize, usize> {
-    members::search(by_member, |entry| &entry[HEAD_BYTES..entry.len() - SCORE_BYTES], name)
+    members::search(by_member, name_in_index, name)
+}
+
+/// Returns the member of an entry by member.
+pub(crate) fn name_in_index(entry: &[u8]) -> &[u8] {
+    &entry[HEAD_BYTES..entry.len() - SCORE_BYTES]
 }
 
 impl Content for Zset {

@@ -157,5 +157,6 @@ pub fn show(reply: &Reply) -> String {
         | Reply::ReadReport(_) => {
             show(&raftkv_storage::keyspace::reply_codec::to_tagged(reply.clone()))
         }
+        Reply::Encoded(_) => format!("{reply:?}"),
     }
 }

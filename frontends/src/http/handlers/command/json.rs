@@ -1,6 +1,7 @@
 //! The JSON form of a command's reply. It follows the shapes of RESP3.
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::resp::ONLY_FOR_RESP;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -29,6 +30,7 @@ impl Serialize for Json<'_> {
             | Reply::BigNumber(bytes)
             | Reply::Formatted(_, bytes)
             | Reply::ReadReport(bytes) => string(bytes, serializer),
+            Reply::Encoded(_) => unreachable!("{ONLY_FOR_RESP}"),
             Reply::Array(items) | Reply::Set(items) => {
                 serializer.collect_seq(items.iter().map(Json))
             }

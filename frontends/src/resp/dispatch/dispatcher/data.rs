@@ -111,7 +111,9 @@ impl Dispatcher<'_> {
             return Placement::Cursor(Paging::default().with(options));
         }
         let (spec, bytes) = (spec.in_effect(args), call.size());
-        let is_alone = spec.is_heavy() || spec.is_alone() && spec.runs_alone(args);
+        let is_watching = || self.session.transaction.deferred_watch.is_some();
+        let is_alone = spec.is_heavy() && (spec.is_always_heavy() || is_watching())
+            || spec.is_alone() && spec.runs_alone(args);
         let ends_batch = pipeline.has_batch()
             && (is_alone
                 || !self.fits(pipeline, bytes, is_forwarded)
@@ -142,6 +144,9 @@ impl Dispatcher<'_> {
             session.publish(context.client);
         }
         pipeline.set_target(session, is_forwarded);
+        if !self.executor.is_direct() {
+            pipeline.encode_reads_in(session.protocol);
+        }
         pipeline.show(*context, session.db, call);
         let spec = call.command.resolved;
         Batched { spec, start: call.start, db: session.db, is_silent, is_tracked }

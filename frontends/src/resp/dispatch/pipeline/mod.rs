@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::command::{Batch, Pieces, Spec, Step, StepKind};
+use raftkv_storage::keyspace::resp::Protocol;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::context::ClientContext;
@@ -204,8 +205,10 @@ impl PipelineBatch {
             > Spec::BATCH_DELIVERIES_MAX
             || batch.should_end_before(spec);
         // Long reads are kept apart from writes, so that they can be offloaded to a worker thread.
-        let conflicts =
-            spec.may_walk() && batch.has_writes() || spec.is_write() && batch.may_walk();
+        let conflicts = spec.may_walk() && batch.has_writes()
+            || spec.is_write() && batch.may_walk()
+            || spec.is_heavy() && (batch.has_writes() || batch.is_speculative())
+            || spec.is_scripting() && batch.is_heavy();
         // A batch with scripts is atomic. A later write would overtake the clients that a script
         // unblocks, and its TTL would start before the script.
         let follows_script = batch.is_speculative() && spec.is_write() && !spec.is_scripting();
@@ -225,6 +228,11 @@ impl PipelineBatch {
         if is_forwarded {
             self.batch.set_forwardable();
         }
+    }
+
+    /// Lets the store encode the elements of long reads, whose replies go to a socket.
+    pub(super) fn encode_reads_in(&mut self, protocol: Protocol) {
+        self.batch.encode_reads_in(protocol);
     }
 
     /// Adds a data command to the batch. The caller must copy the `Pieces` of a large one.

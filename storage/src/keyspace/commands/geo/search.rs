@@ -283,7 +283,7 @@ impl<'a> GeoQuery<'a> {
     /// Returns the most members that the search finds: those in the cells that it visits.
     fn candidates(&self) -> Option<usize> {
         let (zset, area) = (self.zset?, self.area()?);
-        let below = |bound| zset.partition_point(|score, _| score < bound);
+        let below = |bound| zset.count_below(|score| score < bound);
         let mut members = 0;
         for cell in area.cells() {
             members += below(cell.scores().end).saturating_sub(below(cell.scores().start));
@@ -339,8 +339,8 @@ fn search(zset: &Zset, area: &Area, enough: usize) -> Vec<GeoMatch> {
     let mut sharer = Sharer::default();
     for cell in area.cells() {
         let scores = cell.scores();
-        let start = zset.partition_point(|score, _| score < scores.start);
-        let end = zset.partition_point(|score, _| score < scores.end);
+        let start = zset.count_below(|score| score < scores.start);
+        let end = zset.count_below(|score| score < scores.end);
         for member in zset.iter(start..end.max(start).min(zset.len())) {
             if found.len() >= enough {
                 return found;

@@ -8,6 +8,7 @@ mod options;
 
 use std::collections::BTreeSet;
 
+use super::elements::{Element, Elements, Pair};
 use super::scan::{self, ScanTarget};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -24,7 +25,7 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::memory::{self, QueueRole};
 use crate::keyspace::values::hash::{Field, Hash, LiveHash};
 use crate::keyspace::values::members;
-use crate::keyspace::values::sequence::Sharer;
+use crate::keyspace::values::sequence::{Piece, Sharer};
 
 pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
     Spec::write_key(160, "hdel", -3, hdel).removes().with(&[F::FAST]).since("2.0.0"),
@@ -73,11 +74,15 @@ enum FieldPart {
 }
 
 impl FieldPart {
+    fn piece<'a>(self, field: &Field<'a>) -> Piece<'a> {
+        match self {
+            Self::Name => field.name_piece(),
+            Self::Value => field.value_piece(),
+        }
+    }
+
     fn of(self, field: &Field<'_>, sharer: &mut Sharer) -> Reply {
-        Reply::Bulk(match self {
-            Self::Name => field.share_name(sharer),
-            Self::Value => field.share_value(sharer),
-        })
+        self.piece(field).share(sharer)
     }
 }
 
@@ -209,24 +214,27 @@ fn hvals(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 }
 
 fn all(reader: &Reader<'_>, args: &Args<'_>, part: FieldPart) -> Result<Reply, Reply> {
-    let mut sharer = Sharer::default();
-    Ok(Reply::Array(map_fields(reader.hash(args.at(0))?, |field| part.of(&field, &mut sharer))))
+    Ok(list_fields(reader, args.at(0), |field| part.piece(&field))?.finish(Reply::Array))
 }
 
 fn hgetall(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let mut sharer = Sharer::default();
-    Ok(Reply::Map(map_fields(reader.hash(args.at(0))?, |field| pair(&field, &mut sharer))))
+    Ok(list_fields(reader, args.at(0), pair)?.finish(Reply::Map))
 }
 
-/// Converts all fields, into a vector that is allocated once.
-fn map_fields<'a, T>(hash: Option<LiveHash<'a>>, convert: impl FnMut(Field<'a>) -> T) -> Vec<T> {
-    let mut all = Vec::with_capacity(hash.map_or(0, LiveHash::len));
-    all.extend(hash.into_iter().flat_map(LiveHash::iter).map(convert));
-    all
+/// Lists an element for each field of the hash at a key.
+fn list_fields<'a, E: Element>(
+    reader: &Reader<'a>,
+    key: &[u8],
+    element: impl FnMut(Field<'a>) -> E,
+) -> Result<Elements<E::Shared>, Reply> {
+    let hash = reader.hash(key)?;
+    let mut all = Elements::new(reader, hash.map_or(0, LiveHash::len));
+    all.extend(hash.into_iter().flat_map(LiveHash::iter).map(element));
+    Ok(all)
 }
 
-fn pair(field: &Field<'_>, sharer: &mut Sharer) -> (Reply, Reply) {
-    (FieldPart::Name.of(field, sharer), FieldPart::Value.of(field, sharer))
+fn pair(field: Field<'_>) -> (Piece<'_>, Piece<'_>) {
+    (field.name_piece(), field.value_piece())
 }
 
 fn hincrby(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -285,24 +293,24 @@ fn hrandfield(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(hash) = reader.hash(args.at(0))? else { return Ok(Reply::Array(Vec::new())) };
     let fields = hash.select(random.draw(count, hash.len())?);
     Ok(if with_values {
-        Reply::Pairs(fields.map(|field| pair(&field, &mut sharer)).collect())
+        Elements::of(reader, fields.map(pair).map(Pair)).finish(Reply::Pairs)
     } else {
-        Reply::Array(fields.map(|field| FieldPart::Name.of(&field, &mut sharer)).collect())
+        Elements::of(reader, fields.map(|field| field.name_piece())).finish(Reply::Array)
     })
 }
 
 fn hscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let cursor = scan::cursor(reader, args.at(1))?;
     let Some(hash) = reader.kind::<Hash>(args.at(0))? else {
-        return Ok(scan::reply(0, Vec::new()));
+        return Ok(scan::reply(0, Elements::new(reader, 0)));
     };
     let options = scan::ScanOptions::parse(args.from(2), ScanTarget::Hash, reader.cluster.level)?;
-    let (mut found, mut sharer) = (Vec::new(), Sharer::default());
+    let mut found = Elements::new(reader, 0);
     let mut visit = |field: Field<'_>, steps: &mut u64| {
         if field.is_live(reader.expiry_time) && options.wants_name(field.name(), steps) {
-            found.push(FieldPart::Name.of(&field, &mut sharer));
+            found.push(&field.name_piece());
             if !options.names_only {
-                found.push(FieldPart::Value.of(&field, &mut sharer));
+                found.push(&field.value_piece());
             }
         }
     };

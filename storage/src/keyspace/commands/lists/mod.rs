@@ -4,6 +4,7 @@ mod moves;
 mod pops;
 mod search;
 
+use super::elements::{Element, Elements};
 use super::events;
 use crate::keyspace::commands::timeout::check_timeout;
 use crate::keyspace::db::level::FeatureLevel;
@@ -21,7 +22,7 @@ use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{self, POPPED, QueueRole};
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::list::{End, List};
-use crate::keyspace::values::sequence::{Piece, Sharer};
+use crate::keyspace::values::sequence::Sharer;
 use moves::{blmove, brpoplpush, lmove, rpoplpush};
 use pops::{blmpop, blpop, brpop, lmpop, lpop, rpop};
 use search::{linsert, lpos, lrem};
@@ -167,7 +168,7 @@ fn llen(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn lindex(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(list) = reader.kind::<List>(args.at(0))? else { return Ok(Reply::Null) };
     let element = place(integer(args.at(1))?, list.len()).and_then(|place| list.at(place));
-    Ok(element.map_or(Reply::Null, |element| shared(&element, &mut Sharer::default())))
+    Ok(element.map_or(Reply::Null, |element| element.share(&mut Sharer::default())))
 }
 
 fn lset(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -184,8 +185,7 @@ fn lrange(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(list) = reader.kind::<List>(args.at(0))? else { return Ok(Reply::Array(Vec::new())) };
     let places = places(range, list.len());
     let elements = list.iter_from(places.start).take(places.len());
-    let mut sharer = Sharer::default();
-    Ok(Reply::Array(elements.map(|element| shared(&element, &mut sharer)).collect()))
+    Ok(Elements::of(reader, elements).finish(Reply::Array))
 }
 
 fn ltrim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -202,10 +202,6 @@ fn ltrim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         events::notify_removal(writer, EventClasses::LIST, "ltrim", args.at(0));
     }
     Ok(Reply::Ok)
-}
-
-fn shared(element: &Piece<'_>, sharer: &mut Sharer) -> Reply {
-    Reply::Bulk(sharer.share(element, 0..element.as_bytes().len()))
 }
 
 /// Parses the start and stop of LRANGE or LTRIM.

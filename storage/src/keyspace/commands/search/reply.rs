@@ -7,7 +7,7 @@ use super::find::Found;
 use super::request::{Content, KEY, Order, Property, Request, Returned};
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::primitives::number;
-use crate::keyspace::primitives::reply::{Reply, significant_text};
+use crate::keyspace::primitives::reply::{Reply, significant};
 use crate::keyspace::search::expression::value::DIGITS;
 use crate::keyspace::search::field::{Location, Options};
 use crate::keyspace::search::query::Query;
@@ -174,7 +174,9 @@ impl<'r, 'a> Results<'r, 'a> {
 
     fn add_distance(&mut self, name: &[u8], source: Source<'_>, at: usize) -> Result<(), Reply> {
         match self.finder.distance(source, &self.query.distances[at].1) {
-            Some(distance) => self.add(name, significant_text(distance.into(), DIGITS).into()),
+            Some(distance) => {
+                self.add(name, significant(distance.into(), DIGITS).to_string().into())
+            }
             None => Ok(()),
         }
     }

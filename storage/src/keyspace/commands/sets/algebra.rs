@@ -27,12 +27,10 @@ pub(super) fn intersection<'a>(sets: Vec<Option<&'a Set>>) -> impl Iterator<Item
     let sets: Option<Vec<_>> = sets.into_iter().collect();
     let mut sets = distinct(sets.unwrap_or_default());
     sets.sort_by_key(|set| set.len());
-    let mut sets = sets.into_iter();
-    let smallest = sets.next();
-    smallest.into_iter().flat_map(|set| set.iter_from(0)).filter(move |member| {
-        let name = member.name();
-        sets.as_slice().iter().all(|set| set.contains(&name))
-    })
+    let smallest = sets.first().copied();
+    let mut others = Vec::from_iter(sets.iter().skip(1).map(|set| set.has_member_of(sets[0])));
+    let members = smallest.into_iter().flat_map(|set| set.iter_from(0));
+    members.filter(move |member| others.iter_mut().all(|has| has(member)))
 }
 
 /// Returns the members that at least one set has.

@@ -2,6 +2,7 @@
 
 mod algebra;
 
+use super::elements::Elements;
 use super::{events, scan};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
@@ -154,7 +155,11 @@ fn is_member(set: Option<&Set>, name: &[u8]) -> Reply {
 
 fn smembers(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let set = reader.kind::<Set>(args.at(0))?;
-    Ok(Reply::Set(shown(set.into_iter().flat_map(|set| set.iter_from(0)))))
+    Ok(set.map_or(Reply::Set(Vec::new()), |set| show(reader, set)))
+}
+
+fn show(reader: &Reader<'_>, set: &Set) -> Reply {
+    Elements::of(reader, set.iter_from(0)).finish(Reply::Set)
 }
 
 fn shown<'a>(members: impl Iterator<Item = Member<'a>>) -> Vec<Reply> {
@@ -224,7 +229,9 @@ fn srandmember(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     };
     let Some(set) = set else { return Ok(Reply::Array(Vec::new())) };
     let places = random.draw(count, set.len())?;
-    Ok(Reply::Array(shown(places.into_iter().filter_map(|place| set.at(place)))))
+    let mut drawn = Elements::new(reader, places.len());
+    drawn.extend(places.into_iter().filter_map(|place| set.at(place)));
+    Ok(drawn.finish(Reply::Array))
 }
 
 fn sinter(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -242,7 +249,7 @@ fn sunion(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 /// Returns the members of a temporary set, which the reply keeps in memory.
 fn show_result(reader: &Reader<'_>, set: &Set) -> Result<Reply, Reply> {
     reader.check_memory(set.footprint() + set.len() * PART)?;
-    Ok(Reply::Set(shown(set.iter_from(0))))
+    Ok(show(reader, set))
 }
 
 fn sdiff(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -290,14 +297,14 @@ fn sdiffstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> 
 fn sscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let cursor = scan::cursor(reader, args.at(1))?;
     let Some(set) = reader.kind::<Set>(args.at(0))? else {
-        return Ok(scan::reply(0, Vec::new()));
+        return Ok(scan::reply(0, Elements::new(reader, 0)));
     };
     let options =
         scan::ScanOptions::parse(args.from(2), scan::ScanTarget::Set, reader.cluster.level)?;
-    let (mut found, mut sharer) = (Vec::new(), Sharer::default());
+    let mut found = Elements::new(reader, 0);
     let mut visit = |member: Member<'_>, steps: &mut u64| {
         if options.wants_name(&member.name(), steps) {
-            found.push(Reply::Bulk(member.share(&mut sharer)));
+            found.push(&member);
         }
     };
     let next = match set.table() {

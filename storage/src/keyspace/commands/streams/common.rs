@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use crate::keyspace::commands::elements::Element;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -95,8 +96,7 @@ pub(super) fn ids(args: &[&[u8]]) -> Result<Vec<Id>, Reply> {
 
 /// Returns the reply for an entry: its ID, then its fields and values.
 pub(super) fn entry_reply(entry: &Entry<'_>, sharer: &mut Sharer) -> Reply {
-    let texts = entry.share_texts(sharer).map(Reply::Bulk).collect();
-    Reply::Array(vec![entry.id().reply(), Reply::Array(texts)])
+    entry.share(sharer)
 }
 
 /// Returns the working memory that delivering an entry takes: its reply and its pending record.

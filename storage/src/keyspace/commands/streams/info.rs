@@ -119,7 +119,7 @@ pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
 }
 
 fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
-    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
+    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::Bulk(name.into()), value)).collect())
 }
 
 fn number_or_null(number: Option<i64>) -> Reply {

@@ -15,6 +15,7 @@ mod producers;
 pub(crate) mod read;
 mod release;
 
+use crate::keyspace::commands::elements::Elements;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -30,12 +31,11 @@ use crate::keyspace::spec::keys::{Begin, Find, KeySpec};
 use crate::keyspace::spec::memory::{Growth, QueueRole};
 use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::content::Content;
-use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::{self, Id};
 use add::{Syntax, xadd, xtrim};
 use claim::{xautoclaim, xclaim};
-use common::{edit_metadata, entry_reply, is_replay, is_v4};
+use common::{edit_metadata, is_replay, is_v4};
 use delete::{xackdel, xdel, xdelex};
 use deliver::xreadgroup;
 use groups::xgroup;
@@ -218,16 +218,16 @@ fn range(reader: &Reader<'_>, args: &Args<'_>, is_reverse: bool) -> Result<Reply
         Some(0) => return Ok(Reply::NullArray),
         Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
     };
-    let (places, mut sharer) = (stream.places(start, end), Sharer::default());
+    let places = stream.places(start, end);
     let count = most.min(places.len());
     reader.check_read(common::cost_from(stream, start, count))?;
     let first = if is_reverse { places.end - count } else { places.start };
     common::check_entries(reader, [(stream, first..first + count)].into_iter())?;
-    Ok(Reply::Array(if is_reverse {
-        stream.iter_back(places).take(most).map(|entry| entry_reply(&entry, &mut sharer)).collect()
-    } else {
-        stream.iter(places).take(most).map(|entry| entry_reply(&entry, &mut sharer)).collect()
-    }))
+    let entries = match is_reverse {
+        true => Elements::of(reader, stream.iter_back(places).take(most)),
+        false => Elements::of(reader, stream.iter(places).take(most)),
+    };
+    Ok(entries.finish(Reply::Array))
 }
 
 /// Estimates the working memory of XRANGE or XREVRANGE.

@@ -3,12 +3,12 @@
 //! Each handler makes one attempt, and replies with a null array if there are no entries. A blocked
 //! client ([`block_ms`]) retries when a stream changes, with `$` fixed to an ID ([`pinned`]).
 
-use super::common::{check_entries, cost_from, entry_reply, is_v4};
+use super::common::{check_entries, cost_from, is_v4};
+use crate::keyspace::commands::elements::Elements;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer, parse_i64};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, upper};
-use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::{self, Id};
 
@@ -227,10 +227,8 @@ pub(super) fn xread(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply
     for (key, stream, start) in wanted {
         let places = stream.places(start, Id::MAX);
         if !places.is_empty() {
-            let mut sharer = Sharer::default();
-            let entries = stream.iter(places).take(call.count);
-            let entries = entries.map(|entry| entry_reply(&entry, &mut sharer)).collect();
-            found.push((Reply::bulk(key), Reply::Array(entries)));
+            let entries = Elements::of(reader, stream.iter(places).take(call.count));
+            found.push((Reply::bulk(key), entries.finish(Reply::Array)));
         }
     }
     Ok(if found.is_empty() { Reply::NullArray } else { Reply::ByKey(found) })

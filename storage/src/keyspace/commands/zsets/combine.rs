@@ -167,10 +167,12 @@ impl<'a> CombineArgs<'a> {
         self.smallest_first();
         let (first, others) = self.sources.split_first().expect("there is at least one source");
         let ((first, weight), aggregate) = (*first, self.aggregate);
-        first.members().filter_map(move |(score, name)| {
+        let mut others =
+            Vec::from_iter(others.iter().map(|(it, weight)| (it.scores_of(first), *weight)));
+        first.members_by_hash().filter_map(move |(score, name)| {
             let mut score = number_or_zero(aggregate.term(score, weight));
-            for (other, weight) in others {
-                score = aggregate.of(score, aggregate.term(other.score(&name)?, *weight));
+            for (score_of, weight) in &mut others {
+                score = aggregate.of(score, aggregate.term(score_of(&name)?, *weight));
             }
             Some((score, name))
         })

@@ -7,6 +7,7 @@ mod query;
 mod range;
 mod source;
 
+use super::elements::Elements;
 use super::{events, scan};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -14,7 +15,9 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, pop_count};
 use crate::keyspace::primitives::random::{self, Count, Random};
-use crate::keyspace::primitives::reply::{Reply, SYNTAX, double_text, shortest_text, wrong_arity};
+use crate::keyspace::primitives::reply::{
+    NumberText, Reply, SYNTAX, double, shortest, wrong_arity,
+};
 use crate::keyspace::spec::args::{Args, at};
 use crate::keyspace::spec::command::{ANY, BlocksOn, Spec};
 use crate::keyspace::spec::demand::{self, Demand};
@@ -321,27 +324,27 @@ fn zrandmember(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if matches!(count, Count::Different(count) if count >= zset.len()) {
         places.reverse();
     }
-    Ok(query::reply(places.into_iter().filter_map(|place| zset.at(place)), with_scores))
+    Ok(query::reply(reader, places.into_iter().filter_map(|place| zset.at(place)), with_scores))
 }
 
 fn zscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let cursor = scan::cursor(reader, args.at(1))?;
     let Some(zset) = reader.kind::<Zset>(args.at(0))? else {
-        return Ok(scan::reply(0, Vec::new()));
+        return Ok(scan::reply(0, Elements::new(reader, 0)));
     };
     let options =
         scan::ScanOptions::parse(args.from(2), scan::ScanTarget::Zset, reader.cluster.level)?;
-    let (mut found, mut sharer) = (Vec::new(), Sharer::default());
+    let mut found = Elements::new(reader, 0);
     let text_of = match zset.ordered() {
-        _ if reader.cluster.level.follows_redis_8_4() => shortest_text,
-        Some(_) => double_text,
+        _ if reader.cluster.level.follows_redis_8_4() => shortest,
+        Some(_) => double,
         None => small_score_text,
     };
     let mut visit = |member: Member<'_>, steps: &mut u64| {
         if options.wants_name(member.name(), steps) {
-            found.push(Reply::Bulk(member.share_name(&mut sharer)));
+            found.push(&member.name_piece());
             if !options.names_only {
-                found.push(Reply::bulk(text_of(member.score())));
+                found.push(&text_of(member.score()).as_bytes());
             }
         }
     };
@@ -355,8 +358,9 @@ fn zscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 }
 
 /// Formats a score as Redis 7.0 stores it in a small sorted set: integers have no exponent.
-fn small_score_text(score: f64) -> String {
+fn small_score_text(score: f64) -> NumberText {
     const WHOLE_MAX: f64 = (1u64 << 62) as f64;
     let is_whole = score.trunc() == score && score.abs() <= WHOLE_MAX;
-    if is_whole { (score as i64).to_string() } else { double_text(score) }
+    // Adding zero removes the sign of -0.
+    if is_whole { shortest(score + 0.0) } else { double(score) }
 }

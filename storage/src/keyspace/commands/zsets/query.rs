@@ -3,6 +3,7 @@
 use std::ops::Range as Places;
 
 use super::range::{By, Range};
+use crate::keyspace::commands::elements::{Elements, Pair};
 use crate::keyspace::commands::events;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
@@ -135,19 +136,23 @@ pub(super) fn show(reader: &Reader<'_>, args: &Args<'_>, form: RangeForm) -> Res
     let places = request.places(zset);
     reader.check_read(request.cost(places.len()))?;
     Ok(if request.is_back {
-        reply(zset.iter_back(places), request.with_scores)
+        reply(reader, zset.iter_back(places), request.with_scores)
     } else {
-        reply(zset.iter(places), request.with_scores)
+        reply(reader, zset.iter(places), request.with_scores)
     })
 }
 
 /// Returns members, in pairs with their scores if those are wanted.
-pub(super) fn reply<'a>(members: impl Iterator<Item = Member<'a>>, with_scores: bool) -> Reply {
-    let mut sharer = Sharer::default();
+pub(super) fn reply<'a>(
+    reader: &Reader<'_>,
+    members: impl Iterator<Item = Member<'a>>,
+    with_scores: bool,
+) -> Reply {
     if with_scores {
-        Reply::Pairs(members.map(|member| pair(&member, &mut sharer)).collect())
+        let pairs = members.map(|member| Pair((member.name_piece(), member.score())));
+        Elements::of(reader, pairs).finish(Reply::Pairs)
     } else {
-        Reply::Array(members.map(|member| Reply::Bulk(member.share_name(&mut sharer))).collect())
+        Elements::of(reader, members.map(|member| member.name_piece())).finish(Reply::Array)
     }
 }
 

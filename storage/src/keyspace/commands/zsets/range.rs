@@ -73,8 +73,8 @@ impl<'a> Range<'a> {
                 if is_back { len - ranks.end..len - ranks.start } else { ranks }
             }
             Self::Score(min, max) => {
-                let start = zset.partition_point(|score, _| !min.is_before(score));
-                let end = zset.partition_point(|score, _| max.is_behind(score));
+                let start = zset.count_below(|score| !min.is_before(score));
+                let end = zset.count_below(|score| max.is_behind(score));
                 start..end.max(start)
             }
             Self::Name(min, max) => names(zset, *min, *max, is_back),

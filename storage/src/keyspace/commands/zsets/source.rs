@@ -5,9 +5,10 @@ use bytes::Bytes;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::content::Content;
-use crate::keyspace::values::sequence::Sharer;
+use crate::keyspace::values::members::{self, Merge};
+use crate::keyspace::values::sequence::{Sequence, Sharer};
 use crate::keyspace::values::set::Set;
-use crate::keyspace::values::zset::Zset;
+use crate::keyspace::values::zset::{self, Member, Zset};
 
 /// The members of a key, each with a score.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +44,32 @@ impl<'a> Source<'a> {
             Self::Zset(zset) => zset.score(name),
             Self::Set(set) => set.contains(name).then_some(1.0),
         }
+    }
+
+    /// Returns a function that finds the score of a member of `first` in this source. It must get
+    /// those members in the order of [`Source::members_by_hash`].
+    pub(super) fn scores_of(self, first: Self) -> impl FnMut(&[u8]) -> Option<f64> + use<'a> {
+        let index = self.index().filter(|_| first.index().is_some());
+        let mut merge = index.and_then(|it| Merge::new(it, zset::name_in_index, first.len()));
+        move |name| match &mut merge {
+            Some(merge) => {
+                let entry = merge.find(u32::from_be_bytes(members::head(name)), name)?;
+                Some(Member::by_member(entry).score())
+            }
+            None => self.score(name),
+        }
+    }
+
+    /// Returns the index by member, if this is a large sorted set.
+    fn index(self) -> Option<&'a Sequence> {
+        if let Self::Zset(zset) = self { zset.ordered() } else { None }
+    }
+
+    /// As [`Source::members`], but a large sorted set returns them in hash order.
+    pub(super) fn members_by_hash(self) -> Box<dyn Iterator<Item = (f64, Bytes)> + 'a> {
+        let Some(index) = self.index() else { return self.members() };
+        let (members, mut sharer) = (index.iter().map(Member::by_member), Sharer::default());
+        Box::new(members.map(move |member| (member.score(), member.share_name(&mut sharer))))
     }
 
     /// Returns all members as shared bytes, with their scores.

@@ -54,6 +54,7 @@ impl Merger {
             self.keys.push(key.get());
         }
         group.set_origin(NOBODY);
+        group.routing.protocol = None;
         let encoder = match group.extras.is_some() || batch.extras.is_some() {
             true => group.take_command_with_ids(batch),
             false => group.encoder.take_command(&mut batch.encoder),

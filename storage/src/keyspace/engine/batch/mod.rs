@@ -87,7 +87,7 @@ impl Batch {
 
     /// Adds a read or write command. `args` excludes the command name.
     ///
-    /// A [heavy](Spec::is_heavy) command should get its own batch: in a log entry it would delay
+    /// A [heavy](Spec::is_heavy) command should not follow a write: in a log entry it would delay
     /// the other commands on every node. The caller should check the arguments with
     /// [`Spec::accepts`] and [`Spec::validate`]. Invalid ones only cost a log entry and an error
     /// reply.
@@ -212,6 +212,7 @@ impl Batch {
         markers.extend_from_slice(self.transaction_marker());
         let Properties { is_heavy, may_walk, is_isolated, .. } = self.properties;
         let is_atomic = self.is_atomic || self.has_writes();
+        let protocol = self.routing.protocol.filter(|_| !is_atomic);
         let (memory_limit, seed, caller) = (self.memory_limit(), header.seed, self.routing.caller);
         let (bytes, payload) = self.encoder.finish(header, &markers);
         let reads = Reads {
@@ -225,6 +226,7 @@ impl Batch {
             next_entry_ms: None,
             caller,
             wants_report: false,
+            protocol,
         };
         (reads, payload)
     }

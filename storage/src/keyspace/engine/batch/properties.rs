@@ -32,7 +32,7 @@ impl Properties {
             self.may_be_no_op = spec.may_be_no_op(args);
         } else if !follows_write {
             self.is_heavy |= spec.is_heavy();
-            self.may_walk |= spec.may_walk();
+            self.may_walk |= spec.may_walk() || spec.is_heavy() && !spec.is_always_heavy();
         }
         self.has_reads |= !spec.is_write();
         self.has_scripts_or_steps |= spec.is_scripting();
@@ -82,6 +82,12 @@ impl Batch {
     #[must_use]
     pub fn may_walk(&self) -> bool {
         self.properties.may_walk
+    }
+
+    /// Returns whether a leading read is [heavy](Spec::is_heavy).
+    #[must_use]
+    pub fn is_heavy(&self) -> bool {
+        self.properties.is_heavy
     }
 
     /// Returns whether the batch is worth a dry run.

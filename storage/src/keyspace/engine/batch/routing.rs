@@ -6,6 +6,7 @@ use super::{Batch, Properties};
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::engine::reply_limits::ReplyLimits;
 use crate::keyspace::engine::working_memory::Reservation;
+use crate::keyspace::primitives::resp::Protocol;
 use crate::keyspace::users::caller::Caller;
 use crate::types::{Index, Term};
 
@@ -39,6 +40,8 @@ pub(super) struct Routing {
     is_local: bool,
     allows_prefix: bool,
     wants_read_report: bool,
+    /// See [`Batch::encode_reads_in`].
+    pub(super) protocol: Option<Protocol>,
     reply_limits: ReplyLimits,
     reservation: Option<Reservation>,
     predecessor: Option<Box<Position>>,
@@ -107,6 +110,12 @@ impl Batch {
     /// batch must not be merged. This flag is forwarded, but not logged.
     pub fn ask_for_read_report(&mut self) {
         self.routing.wants_read_report = true;
+    }
+
+    /// Lets reads with many elements return a [`Reply::Encoded`](crate::keyspace::Reply::Encoded).
+    /// They do so only on this node, in a batch that has no writes and is no transaction.
+    pub fn encode_reads_in(&mut self, protocol: Protocol) {
+        self.routing.protocol = Some(protocol);
     }
 
     /// Returns whether a report is to follow the replies. A retry gets none, because its replies

@@ -52,19 +52,24 @@ pub(crate) fn decimal(value: f64) -> (u64, i32) {
     let [lower, middle, upper] = points.map(scale);
     // Scaling is exact only to one unit, so the interval shrinks by that much at each end.
     let (mut width, mut distance) = (upper - lower - 2, upper - 1 - middle);
-    let one = 1u128 << -scaled_exponent(&factor);
+    let fraction_bits = -scaled_exponent(&factor);
 
     // Takes digits of the upper boundary until the remainder lies within the interval.
     let (mut digits, mut remainder) = (0, upper - 1);
-    let (mut position, mut unit) = (9, one * 1_000_000_000);
+    let (mut position, mut power_of_ten) = (9, 1_000_000_000_u64);
+    let mut unit;
     loop {
-        digits = digits * 10 + (remainder / unit) as u64;
-        remainder %= unit;
+        // This divides the remainder by the unit, without the cost of a 128-bit division.
+        let whole = (remainder >> fraction_bits) as u64;
+        let digit = if position > 0 { whole / power_of_ten } else { whole };
+        unit = u128::from(power_of_ten) << fraction_bits;
+        digits = digits * 10 + digit;
+        remainder -= u128::from(digit) * unit;
         if remainder < width || remainder == width && position >= 0 {
             break;
         }
         if position > 0 {
-            unit /= 10;
+            power_of_ten /= 10;
         } else {
             (remainder, width, distance) = (remainder * 10, width * 10, distance * 10);
         }

@@ -5,7 +5,8 @@
 //! therefore use integer arithmetic, each correctly rounded, half to even.
 
 pub(crate) mod double;
-pub(super) mod grisu;
+mod grisu;
+pub(super) mod text;
 
 use std::cmp::Ordering;
 

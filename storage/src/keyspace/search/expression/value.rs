@@ -5,11 +5,11 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 
 use crate::keyspace::primitives::float::double;
-use crate::keyspace::primitives::reply::{Reply, shortest_text, significant_text};
+use crate::keyspace::primitives::reply::{Reply, shortest_text, significant};
 use crate::keyspace::search::terms;
 
 /// The significant digits of a computed number in a reply, as in Redis.
-pub(crate) const DIGITS: i32 = 12;
+pub(crate) const DIGITS: usize = 12;
 
 /// The value of a property or an expression. Values sort by variant, and then by content.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,5 +131,5 @@ impl Value<'_> {
 
 fn rounded_text(number: f64) -> String {
     let is_integer = number.trunc() == number && number.abs() < i64::MAX as f64;
-    if is_integer { (number as i64).to_string() } else { significant_text(number, DIGITS) }
+    if is_integer { (number as i64).to_string() } else { significant(number, DIGITS).to_string() }
 }

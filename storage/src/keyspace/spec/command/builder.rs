@@ -276,7 +276,7 @@ impl Spec {
     }
 
     /// Refines the work estimate for large keys, or for a command without keys. For a heavy
-    /// command it is the only estimate, and lets a cheap call be a step of a joined batch.
+    /// command it is the only estimate, and lets a cheap call run without a worker thread.
     pub(crate) const fn counted_by(mut self, count: ElementCount) -> Self {
         self.cost.counted_by = Some(count);
         self

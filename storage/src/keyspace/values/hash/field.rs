@@ -46,14 +46,21 @@ impl<'a> Field<'a> {
             || self.deadline().is_none_or(|deadline| time < deadline)
     }
 
-    /// Returns the name as bytes that can outlive the hash.
-    pub(crate) fn share_name(&self, sharer: &mut Sharer) -> Bytes {
-        sharer.share(&self.piece, self.name.clone())
+    /// Returns the name, in a form that a reply can share.
+    #[inline]
+    pub(crate) fn name_piece(&self) -> Piece<'a> {
+        self.piece.part(self.name.clone())
     }
 
     /// Returns the value as bytes that can outlive the hash.
     pub(crate) fn share_value(&self, sharer: &mut Sharer) -> Bytes {
         sharer.share(&self.piece, self.name.end..self.piece.as_bytes().len())
+    }
+
+    /// Returns the value, in a form that a reply can share.
+    #[inline]
+    pub(crate) fn value_piece(&self) -> Piece<'a> {
+        self.piece.part(self.name.end..self.piece.as_bytes().len())
     }
 }
 

@@ -67,6 +67,10 @@ impl Hash {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<Field<'_>> {
+        if self.is_ordered() {
+            let (_, entry) = members::find(&self.entries, name_of, name).ok()?;
+            return Some(self.field(entry));
+        }
         self.at(self.find(name).ok()?)
     }
 
@@ -199,15 +203,12 @@ impl Hash {
 
     /// Returns the position of a field, or the position at which to insert it.
     fn find(&self, name: &[u8]) -> Result<usize, usize> {
-        let head = members::head(name);
         if self.is_ordered() {
             return members::search(&self.entries, name_of, name);
         }
-        let is_same = |piece: Piece<'_>| {
-            let entry = piece.as_bytes();
-            entry[..HEAD_BYTES] == head && name_of(entry) == name
-        };
-        self.entries.iter().position(is_same).ok_or(self.entries.len())
+        let head = members::head(name);
+        let is_same = |entry: &[u8]| entry[..HEAD_BYTES] == head && name_of(entry) == name;
+        self.entries.position(is_same).ok_or(self.entries.len())
     }
 
     fn put_in_order(&mut self) {

@@ -21,7 +21,14 @@ impl<'a> Piece<'a> {
         Self { leaf, range }
     }
 
+    /// Returns a part of the entry.
+    #[inline]
+    pub(crate) fn part(&self, part: Range<usize>) -> Self {
+        Self { leaf: self.leaf, range: self.range.start + part.start..self.range.start + part.end }
+    }
+
     /// Returns the entry.
+    #[inline]
     pub(crate) fn as_bytes(&self) -> &'a [u8] {
         &self.leaf.bytes()[self.range.clone()]
     }
@@ -183,6 +190,7 @@ impl<'a> Iterator for Backward<'a> {
         if self.ranges.is_empty() {
             let (leaf, within) = self.root.find(self.left.checked_sub(1)?);
             self.leaf = Some(leaf);
+            self.ranges.reserve(within + 1);
             self.ranges.extend(leaf.ranges().take(within + 1));
         }
         self.left -= 1;

@@ -76,9 +76,23 @@ impl Sequence {
     pub(crate) fn search_by_prefix(
         &self,
         compare_prefix: impl Fn(u64) -> Ordering,
-        mut compare: impl FnMut(&[u8]) -> Ordering,
+        compare: impl FnMut(&[u8]) -> Ordering,
     ) -> Result<usize, usize> {
+        self.find_by_prefix(compare_prefix, compare).map(|(index, _)| index)
+    }
+
+    /// As [`Sequence::search_by_prefix`], and also returns the entry that it finds.
+    pub(crate) fn find_by_prefix(
+        &self,
+        compare_prefix: impl Fn(u64) -> Ordering,
+        mut compare: impl FnMut(&[u8]) -> Ordering,
+    ) -> Result<(usize, Piece<'_>), usize> {
         self.root.search(compare_prefix, &mut compare)
+    }
+
+    /// Returns the index of the first entry that satisfies a predicate.
+    pub(crate) fn position(&self, mut is_wanted: impl FnMut(&[u8]) -> bool) -> Option<usize> {
+        self.root.position(&mut is_wanted)
     }
 
     /// Returns the number of leading entries for which `is_before` holds, in a sorted sequence.

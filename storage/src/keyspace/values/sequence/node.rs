@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use triomphe::Arc;
 
+use super::iter::Piece;
 use super::leaf::{self, Leaf};
 use crate::keyspace::values::relocation::{self, Relocation};
 
@@ -101,22 +102,36 @@ impl Node {
         }
     }
 
-    /// Searches sorted entries. Returns the index of an equal entry, or else of the first greater
-    /// one.
+    /// Returns the index of the first entry that satisfies a predicate.
+    pub(super) fn position(&self, is_wanted: &mut impl FnMut(&[u8]) -> bool) -> Option<usize> {
+        match self {
+            Self::Leaf(leaf) => {
+                let bytes = &leaf.bytes()[..];
+                leaf.ranges().position(|range| is_wanted(&bytes[range]))
+            }
+            Self::Inner(children) => children.iter().enumerate().find_map(|(at, child)| {
+                child.node.position(is_wanted).map(|within| count(&children[..at]) + within)
+            }),
+        }
+    }
+
+    /// Searches sorted entries. Returns an equal entry with its index, or else the index of the
+    /// first greater one.
     pub(super) fn search(
         &self,
         compare_prefix: impl Fn(u64) -> Ordering,
         compare: &mut impl FnMut(&[u8]) -> Ordering,
-    ) -> Result<usize, usize> {
+    ) -> Result<(usize, Piece<'_>), usize> {
         let mut node = self;
         let mut before = 0;
         loop {
             match node {
                 Self::Leaf(leaf) => {
+                    let bytes = &leaf.bytes()[..];
                     for range in leaf.ranges() {
-                        match compare(&leaf.bytes()[range]) {
+                        match compare(&bytes[range.clone()]) {
                             Ordering::Less => before += 1,
-                            Ordering::Equal => return Ok(before),
+                            Ordering::Equal => return Ok((before, Piece::new(leaf, range))),
                             Ordering::Greater => return Err(before),
                         }
                     }

@@ -2,6 +2,8 @@
 //!
 //! The text form is `<ms>-<sequence>`. The stored form is 16 bytes that sort in ID order.
 
+use arrayvec::ArrayString;
+
 use crate::keyspace::primitives::number::{parse_i64, parse_wrapping};
 use crate::keyspace::primitives::reply::{Reply, until_nul};
 
@@ -56,14 +58,26 @@ impl Id {
         }
     }
 
+    /// Returns its text without an allocation.
+    pub(crate) fn digits(self) -> ArrayString<DIGITS_BYTES_MAX> {
+        let (mut text, mut buffer) = (ArrayString::new(), itoa::Buffer::new());
+        text.push_str(buffer.format(self.ms));
+        text.push('-');
+        text.push_str(buffer.format(self.sequence));
+        text
+    }
+
     pub(crate) fn text(self) -> String {
-        format!("{}-{}", self.ms, self.sequence)
+        self.digits().as_str().to_owned()
     }
 
     pub(crate) fn reply(self) -> Reply {
-        Reply::Bulk(self.text().into())
+        Reply::bulk(self.digits().as_bytes())
     }
 }
+
+/// The longest text of an ID: two numbers of 20 digits, and a dash.
+const DIGITS_BYTES_MAX: usize = 41;
 
 /// The sequence part of an ID's text.
 enum Rest {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::id::{ID_BYTES, Id};
+use super::id::Id;
 use crate::keyspace::values::sequence::{Piece, Sequence};
 
 pub(super) fn entry(entries: &Sequence, id: Id) -> Option<Piece<'_>> {
@@ -11,8 +11,7 @@ pub(super) fn entry(entries: &Sequence, id: Id) -> Option<Piece<'_>> {
 
 /// Returns the position of an ID, or the position at which to insert it.
 pub(crate) fn place(entries: &Sequence, id: Id) -> Result<usize, usize> {
-    let bytes = id.to_bytes();
-    entries.search(|entry| entry[..ID_BYTES].cmp(&bytes))
+    entries.search_by_prefix(|ms| ms.cmp(&id.ms), |entry| Id::of(entry).cmp(&id))
 }
 
 /// Returns the positions in an ID range, which is empty if the IDs are reversed.

@@ -1,0 +1,75 @@
+//! The costs of reads: which ones need a worker thread, and how much their replies copy.
+
+use raftkv_storage::keyspace::command::EntryHeader;
+use raftkv_storage::keyspace::resp::Protocol;
+use raftkv_storage::keyspace::{Cost, FeatureLevel, Reply};
+use raftkv_test_support::keyspace::Db;
+
+use crate::common::{at_level, batch, transaction};
+
+const ELEMENTS_MAX: usize = 2_000;
+
+fn is_heavy(db: &Db, lines: &str) -> bool {
+    let reads = batch(lines).into_parts(EntryHeader::new(0, 0)).0;
+    db.keyspace.estimate_cost(&reads, ELEMENTS_MAX) == Cost::Heavy
+}
+
+#[test]
+fn keys_and_lcs_need_a_worker_only_if_they_may_be_slow() {
+    let mut db = Db::upgraded();
+    db.run("MSET a abc b abd");
+    assert!(!is_heavy(&db, "KEYS *; LCS a b; GET a"));
+    db.run("SETRANGE a 100000 x");
+    assert!(is_heavy(&db, "GET b; LCS b a; LCS a a") && !is_heavy(&db, "KEYS *a*b"));
+    // One long name makes a pattern slow, however few keys there are.
+    db.run(&format!("SET {} 1", "a".repeat(200_000)));
+    assert!(is_heavy(&db, "KEYS *aaaaaaab"));
+    db.run("FLUSHALL");
+    (0..=ELEMENTS_MAX).for_each(|key| drop(db.run(&format!("SET {key} 1"))));
+    assert!(is_heavy(&db, "KEYS *"));
+}
+
+#[test]
+fn memory_usage_walks_a_value_only_below_level_11() {
+    for (level, walks) in [(FeatureLevel::V10, true), (FeatureLevel::V11, false)] {
+        let mut db = at_level(level);
+        let usage = |db: &mut Db| db.run("MEMORY USAGE l").parse::<u64>().unwrap();
+        db.run("RPUSH l element");
+        let (usage_before, used_before) = (usage(&mut db), db.keyspace.used_memory());
+        db.run(&format!("RPUSH l{}", " element".repeat(3_000)));
+        let growth = if walks { 3_000 * 11 } else { db.keyspace.used_memory() - used_before };
+        assert_eq!(usage(&mut db) - usage_before, growth);
+        assert_eq!(is_heavy(&db, "MEMORY USAGE l"), walks);
+    }
+}
+
+#[test]
+fn only_short_elements_of_plain_reads_are_encoded() {
+    let mut db = Db::upgraded();
+    db.run(&format!("RPUSH l a b {} c", "x".repeat(100_000)));
+    let mut reads = [batch("LRANGE l 0 -1"), transaction("LRANGE l 0 -1")];
+    reads.iter_mut().for_each(|batch| batch.encode_reads_in(Protocol::Resp2));
+    let [plain, queued] = reads.map(|batch| db.execute(batch).remove(0));
+    let (Reply::Encoded(encoded), Reply::Array(all)) = (plain, queued) else {
+        panic!("only the plain read is encoded");
+    };
+    assert_eq!((encoded.count, &encoded.bytes[..]), (2, &b"$1\r\na\r\n$1\r\nb\r\n"[..]));
+    assert_eq!(encoded.rest, Reply::Array(all[2..].to_vec()));
+}
+
+#[test]
+fn large_intersections_find_every_common_member() {
+    let mut db = Db::upgraded();
+    // The last set is so much larger than the first that it is searched, and not merged.
+    for (key, step, count) in [("a", 6, 200), ("b", 4, 600), ("c", 5, 9_000)] {
+        for member in (0..count).map(|at| at * step) {
+            db.run(&format!("SADD s{key} m{member}"));
+            db.run(&format!("ZADD z{key} {member} m{member}"));
+        }
+    }
+    db.script(
+        "SINTERCARD 2 sb sa -> 100\nSINTERCARD 3 sa sb sc -> 20\nZINTERCARD 2 zb za -> 100\n\
+         ZINTERCARD 3 sa zb zc -> 20\nZINTERSTORE d 3 za zb zc -> 20",
+    );
+    assert_eq!(db.run("ZRANGEBYSCORE d 180 360"), r#"["m60" "m120"]"#);
+}
