@@ -26,6 +26,7 @@ fn main() {
         ffi::lua_gc(state, ffi::LUA_GCSTOP, 0);
         let global = (*state.cast::<Thread>()).global;
         check("global_State", !global.is_null() && (*global).main_thread == state.cast());
+        check_stack(state);
         check_strings(state, global);
         check_userdata(state, global);
         check_collector(state, global);
@@ -34,6 +35,18 @@ fn main() {
 
 fn check(what: &str, matches: bool) {
     assert!(matches, "Lua's {what} has changed; adapt vm/layout.rs and vm/strings.rs to this Lua");
+}
+
+unsafe fn check_stack(state: *mut ffi::lua_State) {
+    // SAFETY: See `main`.
+    unsafe {
+        ffi::lua_pushboolean(state, 1);
+        ffi::lua_pushnumber(state, 1.0);
+        let Thread { top, base, .. } = *state.cast::<Thread>();
+        check("stack", top == base.add(2));
+        check("TValue", [(*base).tag, (*base.add(1)).tag] == [ffi::LUA_TBOOLEAN, ffi::LUA_TNUMBER]);
+        ffi::lua_settop(state, 0);
+    }
 }
 
 unsafe fn check_strings(state: *mut ffi::lua_State, global: *mut Global) {

@@ -10,15 +10,53 @@ mod native;
 mod patterns;
 mod structs;
 
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
 use mlua::Lua;
+use raftkv_frontends::script_monitor::ScriptKind;
 
 use self::native::Library;
 pub(crate) use self::native::truncate;
 use crate::budget::Budget;
+use crate::vm::meter::Meter;
+use crate::vm::state::Vm;
+
+/// A Lua state with the libraries, but without the sandbox and its limits. Tests and fuzzers use
+/// it.
+pub struct Interpreter(Vm);
+
+impl Interpreter {
+    /// Installs the libraries in a state.
+    ///
+    /// # Errors
+    ///
+    /// If the state has no `string` library.
+    pub fn new(lua: Lua, budget: &Budget) -> mlua::Result<Self> {
+        install(&lua, budget)?;
+        Ok(Self(Vm::new(lua, Meter::new(Arc::default(), ScriptKind::Eval))))
+    }
+}
+
+impl Deref for Interpreter {
+    type Target = Lua;
+
+    fn deref(&self) -> &Lua {
+        self.0.lua()
+    }
+}
+
+impl fmt::Debug for Interpreter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Interpreter").finish_non_exhaustive()
+    }
+}
 
 /// Defines the globals `cjson`, `cmsgpack`, `struct` and `bit`, and replaces the pattern matching
-/// functions in the global `string`. Call it before the sandbox changes any global.
-pub fn install(lua: &Lua, budget: &Budget) -> mlua::Result<()> {
+/// functions in the global `string`. Call it before the sandbox changes any global. The state must
+/// belong to a [`Vm`] before scripts run.
+pub(crate) fn install(lua: &Lua, budget: &Budget) -> mlua::Result<()> {
     let globals = lua.globals();
     let library = |name: &str| {
         let table = lua.create_table()?;

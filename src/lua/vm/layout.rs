@@ -36,7 +36,9 @@ pub(super) struct Userdata {
 pub(super) struct Thread {
     pub(super) next: *mut c_void,
     _tag_marks_status: [u8; 3],
-    _top_base: [*mut c_void; 2],
+    /// The first free slot of the stack, and the first slot of the current frame.
+    pub(super) top: *mut TaggedValue,
+    pub(super) base: *mut TaggedValue,
     pub(super) global: *mut Global,
 }
 
@@ -62,4 +64,7 @@ pub(super) struct Global {
 
 /// `TValue`.
 #[repr(C)]
-struct TaggedValue(f64, c_int);
+pub(super) struct TaggedValue {
+    _value: f64,
+    pub(super) tag: c_int,
+}

@@ -20,6 +20,7 @@ use raftkv_storage::keyspace::panics::{self, NOT_EXECUTED};
 use raftkv_storage::keyspace::reply::until_nul;
 use raftkv_storage::keyspace::script::Aborted;
 
+use super::layout::Thread;
 use super::meter::Meter;
 use super::state::{Vm, VmState, raise_abort};
 use crate::calls::Calls;
@@ -114,12 +115,40 @@ impl<'a> Stack<'a> {
         result
     }
 
+    /// Runs `body` within a callback of `mlua`, with `input` on top of the stack. Returns the value
+    /// that `body` leaves on top. Unlike with `mlua`, a value then needs no handle and no protected
+    /// call.
+    pub(crate) fn convert<E>(
+        lua: &mlua::Lua,
+        input: &mlua::Value,
+        body: impl FnOnce(&mut Stack<'_>) -> Result<(), E>,
+    ) -> Result<mlua::Value, E> {
+        lua.exec_raw_lua(|raw| {
+            let thread = raw.state();
+            let shared = unsafe { VmState::checked(thread) }.expect("the state belongs to a `Vm`");
+            let (mut stack, may_raise) = (Stack { thread, shared, capacity: 0 }, &shared.may_raise);
+            let (base, could_raise) = (stack.top(), may_raise.replace(false));
+            stack.reserve(ffi::LUA_MINSTACK);
+            unsafe { raw.push_value(input) }.expect("the input is a value of this state");
+            let result = body(&mut stack).map(|()| {
+                assert!(stack.top() > base, "Lua stack underflow");
+                unsafe { raw.pop_value() }
+            });
+            stack.truncate(base);
+            may_raise.set(could_raise);
+            result
+        })
+    }
+
     pub(crate) fn meter(&self) -> &'a Meter {
         &self.shared.meter
     }
 
+    /// As `lua_gettop`. Every method checks its slots, and calls would cost more than its work.
+    #[inline]
     pub(crate) fn top(&self) -> Slot {
-        unsafe { ffi::lua_gettop(self.thread) }
+        let thread = self.thread.cast::<Thread>();
+        unsafe { (*thread).top.offset_from((*thread).base) as Slot }
     }
 
     pub(crate) fn truncate(&mut self, top: Slot) {
@@ -131,6 +160,7 @@ impl<'a> Stack<'a> {
         self.truncate(self.top() - count);
     }
 
+    #[inline]
     fn reserve(&mut self, count: c_int) {
         let needed = self.top() + count;
         if needed > self.capacity {
@@ -143,16 +173,30 @@ impl<'a> Stack<'a> {
         matches!(slot, REGISTRY | GLOBALS) || (1..=self.top()).contains(&slot.abs())
     }
 
+    /// As `lua_type`.
+    #[inline]
     fn type_of(&self, slot: Slot) -> c_int {
-        if self.exists(slot) { unsafe { ffi::lua_type(self.thread, slot) } } else { ffi::LUA_TNONE }
+        match self.absolute(slot) {
+            REGISTRY | GLOBALS => ffi::LUA_TTABLE,
+            slot if !(1..=self.top()).contains(&slot) => ffi::LUA_TNONE,
+            slot => unsafe { (*(*self.thread.cast::<Thread>()).base.add(slot as usize - 1)).tag },
+        }
     }
 
-    /// Returns a position of a table that stays valid when values are pushed.
+    /// Returns a position that stays valid when values are pushed.
+    #[inline]
+    fn absolute(&self, slot: Slot) -> Slot {
+        if (REGISTRY + 1..0).contains(&slot) { self.top() + 1 + slot } else { slot }
+    }
+
+    /// Returns the [absolute](Self::absolute) position of a table.
+    #[inline]
     fn table(&self, slot: Slot) -> Slot {
         assert_eq!(self.type_of(slot), ffi::LUA_TTABLE, "Lua table expected");
-        unsafe { ffi::lua_absindex(self.thread, slot) }
+        self.absolute(slot)
     }
 
+    #[inline]
     pub(crate) fn get(&self, slot: Slot) -> Value<'_> {
         unsafe {
             match self.type_of(slot) {
@@ -181,6 +225,18 @@ impl<'a> Stack<'a> {
         is_number.then(|| unsafe { ffi::lua_tointeger_(self.thread, slot) } as c_int)
     }
 
+    /// Converts a number or numeric string to a number.
+    pub(crate) fn number(&self, slot: Slot) -> Option<f64> {
+        let is_number = self.exists(slot) && unsafe { ffi::lua_isnumber(self.thread, slot) } != 0;
+        is_number.then(|| unsafe { ffi::lua_tonumber(self.thread, slot) })
+    }
+
+    /// Returns whether a value is `cjson.null`.
+    pub(crate) fn is_null(&self, slot: Slot) -> bool {
+        self.type_of(slot) == ffi::LUA_TLIGHTUSERDATA
+            && unsafe { ffi::lua_touserdata(self.thread, slot) }.is_null()
+    }
+
     pub(crate) fn type_name(&self, slot: Slot) -> &'static str {
         let name = unsafe { CStr::from_ptr(ffi::lua_typename(self.thread, self.type_of(slot))) };
         name.to_str().unwrap_or_default()
@@ -189,6 +245,12 @@ impl<'a> Stack<'a> {
     pub(crate) fn push_nil(&mut self) {
         self.reserve(1);
         unsafe { ffi::lua_pushnil(self.thread) };
+    }
+
+    /// Pushes `cjson.null`.
+    pub(crate) fn push_null(&mut self) {
+        self.reserve(1);
+        unsafe { ffi::lua_pushlightuserdata(self.thread, ptr::null_mut()) };
     }
 
     pub(crate) fn push_boolean(&mut self, value: bool) {
@@ -293,6 +355,23 @@ impl Stack<'_> {
     pub(crate) fn set_item(&mut self, table: Slot, index: c_int) {
         assert!(self.exists(-1), "Lua stack underflow");
         unsafe { ffi::lua_rawseti_(self.thread, self.table(table), index) };
+    }
+
+    /// Pushes the metatable of a table, and returns whether it has one.
+    pub(crate) fn push_metatable(&mut self, table: Slot) -> bool {
+        self.reserve(1);
+        unsafe { ffi::lua_getmetatable(self.thread, self.table(table)) != 0 }
+    }
+
+    /// Calls `visit` with each key of a table, until it returns false.
+    pub(crate) fn visit_keys(&mut self, table: Slot, mut visit: impl FnMut(Value<'_>) -> bool) {
+        let (table, cursor) = (self.table(table), self.top() + 1);
+        self.reserve(2);
+        self.push_nil();
+        while unsafe { ffi::lua_next(self.thread, table) } != 0 && visit(self.get(cursor)) {
+            self.truncate(cursor);
+        }
+        self.truncate(cursor - 1);
     }
 
     /// Pops a table, and makes it the metatable of a value.

@@ -50,6 +50,16 @@ impl VmState {
         }
     }
 
+    /// As [`VmState::of`], for any live thread. Returns `None` if it belongs to no [`Vm`].
+    ///
+    /// # Safety
+    ///
+    /// The thread's `Vm`, if any, must outlive `'a`.
+    pub(super) unsafe fn checked<'a>(thread: *mut lua_State) -> Option<&'a Self> {
+        // SAFETY: Only `Vm::new` sets a hook, and it sets the allocator too.
+        unsafe { ffi::lua_gethook(thread).map(|_| Self::of(thread)) }
+    }
+
     /// Makes the hook run at the next instruction. In coroutines it always does.
     pub(super) fn interrupt(&self) {
         // SAFETY: The main thread lives as long as `self` is reachable.
@@ -86,6 +96,10 @@ impl Vm {
         // SAFETY: The state is new, and no script has run.
         unsafe { disable_weak_tables(main) };
         Self { lua, shared }
+    }
+
+    pub(crate) fn lua(&self) -> &Lua {
+        &self.lua
     }
 
     /// Frees all garbage. Each cycle only halves Lua's internal buffers, so this may take several.

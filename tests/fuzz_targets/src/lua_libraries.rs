@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use mlua::{BString, Function, Lua};
 use raftkv_lua::budget::Budget;
-use raftkv_lua::libraries::install;
+use raftkv_lua::libraries::Interpreter;
 
 use super::input::Input;
 
@@ -14,7 +14,7 @@ const MAX_POLLS: usize = 200;
 
 thread_local! {
     static POLLS: Cell<usize> = const { Cell::new(0) };
-    static PROPERTIES: (Lua, Vec<Function>) = load().unwrap();
+    static PROPERTIES: (Interpreter, Vec<Function>) = load().unwrap();
 }
 
 /// Plays one input.
@@ -28,7 +28,7 @@ pub fn run(data: &[u8]) {
     });
 }
 
-fn load() -> mlua::Result<(Lua, Vec<Function>)> {
+fn load() -> mlua::Result<(Interpreter, Vec<Function>)> {
     // Otherwise `pcall` would catch panics.
     let options = mlua::LuaOptions::new().catch_rust_panics(false);
     let lua = Lua::new_with(mlua::StdLib::ALL_SAFE, options)?;
@@ -37,6 +37,6 @@ fn load() -> mlua::Result<(Lua, Vec<Function>)> {
     })?;
     let chunk = lua.load(include_str!("lua_libraries.lua")).set_name("@lua_libraries.lua");
     let properties = chunk.call(normalize_json)?;
-    install(&lua, &Budget::new(|| POLLS.replace(POLLS.get() + 1) > MAX_POLLS))?;
-    Ok((lua, properties))
+    let budget = Budget::new(|| POLLS.replace(POLLS.get() + 1) > MAX_POLLS);
+    Ok((Interpreter::new(lua, &budget)?, properties))
 }

@@ -4,7 +4,7 @@
 
 use mlua::{Lua, LuaString};
 use raftkv_lua::budget::Budget;
-use raftkv_lua::libraries::install;
+use raftkv_lua::libraries::Interpreter;
 use raftkv_test_support::random::{Random, seed};
 
 /// Defines `show(...)`, which renders values exactly, and tables in the order of `pairs`.
@@ -26,13 +26,11 @@ const SHOW: &str = "
         return table.concat(parts, ' ')
     end";
 
-pub(super) fn with_budget(budget: &Budget) -> Lua {
-    let lua = Lua::new();
-    install(&lua, budget).unwrap();
-    lua
+pub(super) fn with_budget(budget: &Budget) -> Interpreter {
+    Interpreter::new(Lua::new(), budget).unwrap()
 }
 
-pub(super) fn unlimited() -> Lua {
+pub(super) fn unlimited() -> Interpreter {
     with_budget(&Budget::new(|| false))
 }
 

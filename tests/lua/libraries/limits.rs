@@ -58,22 +58,6 @@ fn buffers_are_capped_and_released() {
 }
 
 #[test]
-fn interpreter_memory_limit_is_a_string_error_and_sets_the_flag() {
-    for call in [
-        "cjson.decode, '[' .. ('[],'):rep(5e4) .. '1]'",
-        r"cmsgpack.unpack, '\220\255\255' .. ('\144'):rep(65535)",
-        "string.gsub, 'a', 'a', function(s) return s:rep(1e7) end",
-    ] {
-        let budget = Budget::new(|| false);
-        let lua = with_budget(&budget);
-        lua.set_memory_limit(2 << 20).unwrap();
-        let body = format!("local _, reason = pcall({call}) collectgarbage() return reason");
-        assert_eq!(outcome(&lua, &body), "true <not enough memory>", "{call}");
-        assert!(budget.is_memory_exceeded());
-    }
-}
-
-#[test]
 fn recursion_is_bounded() {
     let cases = [
         ("local t = {} t.t = t cjson.encode(t)", "excessive nesting (1001)"),

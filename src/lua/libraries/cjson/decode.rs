@@ -1,11 +1,12 @@
 //! `cjson.decode`: recursive descent parser that builds Lua values.
 
-use mlua::{Table, Value};
+use mlua::Value;
 
 use super::ARRAY_MARK;
 use super::lexer::{Lexer, Token};
 use super::settings::{Settings, Switch};
 use crate::libraries::native::{Call, Error, MAX_DEPTH, Result, STEPS_PER_VALUE, until_nul};
+use crate::vm::stack::{Slot, Stack};
 
 pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     let text = call.bytes(1)?;
@@ -14,78 +15,89 @@ pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     }
     call.budget.spend(text.len())?;
     let lexer = Lexer::new(until_nul(&text), settings.decode_invalid_numbers == Switch::On);
-    let array_metatable = match settings.marks_arrays {
-        Switch::On => Some(call.lua.create_table_from([(ARRAY_MARK, true)])?),
-        _ => None,
-    };
-    let mut parser = JsonParser {
-        call,
-        lexer,
-        array_metatable,
-        max_depth: settings.decode_max_depth.min(MAX_DEPTH),
-    };
-    let first = parser.lexer.next_token();
-    let value = parser.value(&first, 0)?;
-    parser.require(&Token::End, "the end")?;
-    Ok(value)
+    Stack::convert(call.lua, &Value::Nil, |stack| {
+        let array_metatable = (settings.marks_arrays == Switch::On).then(|| {
+            stack.push_table(0);
+            stack.push_boolean(true);
+            stack.set_field(-2, ARRAY_MARK);
+            stack.top()
+        });
+        let max_depth = settings.decode_max_depth.min(MAX_DEPTH);
+        let mut parser = JsonParser { call, stack, lexer, array_metatable, max_depth };
+        let first = parser.lexer.next_token();
+        parser.value(&first, 0)?;
+        parser.require(&Token::End, "the end")
+    })
 }
 
-struct JsonParser<'a> {
+struct JsonParser<'a, 's> {
     call: &'a Call<'a>,
+    stack: &'a mut Stack<'s>,
     lexer: Lexer<'a>,
-    array_metatable: Option<Table>,
+    array_metatable: Option<Slot>,
     max_depth: usize,
 }
 
-impl JsonParser<'_> {
-    /// Parses the value that begins with the token just read.
-    fn value(&mut self, token: &Token<'_>, depth: usize) -> Result<Value> {
+impl JsonParser<'_, '_> {
+    /// Pushes the value that begins with the token just read.
+    fn value(&mut self, token: &Token<'_>, depth: usize) -> Result<()> {
         self.call.budget.spend(STEPS_PER_VALUE)?;
         match token {
-            Token::String(bytes) => self.call.new_string(bytes),
-            Token::Number(numeral) => self.number(numeral).map(Value::Number),
-            Token::Boolean(boolean) => Ok(Value::Boolean(*boolean)),
-            Token::Null => Ok(Value::NULL),
-            Token::ObjectBegin => self.object(depth + 1).map(Value::Table),
-            Token::ArrayBegin => self.array(depth + 1).map(Value::Table),
-            _ => Err(self.unexpected(token, "value")),
+            Token::String(bytes) => self.string(bytes)?,
+            Token::Number(numeral) => self.number(numeral)?,
+            Token::Boolean(boolean) => self.stack.push_boolean(*boolean),
+            Token::Null => self.stack.push_null(),
+            Token::ObjectBegin => self.object(depth + 1)?,
+            Token::ArrayBegin => self.array(depth + 1)?,
+            _ => return Err(self.unexpected(token, "value")),
         }
+        Ok(())
     }
 
-    fn number(&self, numeral: &[u8]) -> Result<f64> {
-        if let Ok(Ok(number)) = str::from_utf8(numeral).map(str::parse) {
-            return Ok(number);
-        }
-        // Lua calls `strtod`, which also knows the hexadecimal forms.
-        let number = self.call.lua.coerce_number(self.call.new_string(numeral)?)?;
-        number.ok_or_else(|| self.unexpected(&Token::Invalid("invalid number"), "value"))
+    fn string(&mut self, bytes: &[u8]) -> Result<()> {
+        self.call.budget.spend(STEPS_PER_VALUE + bytes.len())?;
+        self.stack.push_string(bytes);
+        Ok(())
     }
 
-    fn array(&mut self, depth: usize) -> Result<Table> {
+    fn number(&mut self, numeral: &[u8]) -> Result<()> {
+        let mut number = str::from_utf8(numeral).ok().and_then(|text| text.parse().ok());
+        if number.is_none() {
+            // Lua calls `strtod`, which also knows the hexadecimal forms.
+            self.string(numeral)?;
+            number = self.stack.number(-1);
+            self.stack.pop(1);
+        }
+        let invalid = || self.unexpected(&Token::Invalid("invalid number"), "value");
+        let number = number.ok_or_else(invalid)?;
+        self.stack.push_number(number);
+        Ok(())
+    }
+
+    fn array(&mut self, depth: usize) -> Result<()> {
         let table = self.new_table(depth)?;
-        if self.array_metatable.is_some() {
-            table.set_metatable(self.array_metatable.clone())?;
+        if let Some(metatable) = self.array_metatable {
+            self.stack.push_copy(metatable);
+            self.stack.set_metatable(table);
         }
         let mut length = 0;
         self.list(&Token::ArrayEnd, "comma or array end", |parser, first| {
             length += 1;
-            Ok(table.raw_seti(length, parser.value(first, depth)?)?)
-        })?;
-        Ok(table)
+            parser.value(first, depth).map(|()| parser.stack.set_item(table, length))
+        })
     }
 
-    fn object(&mut self, depth: usize) -> Result<Table> {
+    fn object(&mut self, depth: usize) -> Result<()> {
         let table = self.new_table(depth)?;
         self.list(&Token::ObjectEnd, "comma or object end", |parser, first| {
             let Token::String(key) = first else {
                 return Err(parser.unexpected(first, "object key string"));
             };
+            parser.string(key)?;
             parser.require(&Token::Colon, "colon")?;
             let token = parser.lexer.next_token();
-            let value = parser.value(&token, depth)?;
-            Ok(table.raw_set(parser.call.new_string(key)?, value)?)
-        })?;
-        Ok(table)
+            parser.value(&token, depth).map(|()| parser.stack.set(table))
+        })
     }
 
     /// Parses comma-separated elements up to `end`. `element` receives the first token of each.
@@ -109,7 +121,7 @@ impl JsonParser<'_> {
         }
     }
 
-    fn new_table(&self, depth: usize) -> Result<Table> {
+    fn new_table(&mut self, depth: usize) -> Result<Slot> {
         if depth > self.max_depth {
             let position = self.lexer.position();
             let error = if depth > MAX_DEPTH { Error::Limit } else { Error::Message };
@@ -117,7 +129,8 @@ impl JsonParser<'_> {
                 "Found too many nested data structures ({depth}) at character {position}"
             )));
         }
-        Ok(self.call.lua.create_table()?)
+        self.stack.push_table(0);
+        Ok(self.stack.top())
     }
 
     fn require(&mut self, wanted: &Token<'_>, expected: &str) -> Result<()> {

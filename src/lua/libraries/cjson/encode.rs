@@ -2,18 +2,17 @@
 
 use std::io::Write;
 
-use mlua::{Table, Value};
+use raftkv_storage::keyspace::reply::significant;
 
+use super::ARRAY_MARK;
 use super::settings::{Settings, Switch};
-use super::{ARRAY_MARK, number};
 use crate::budget::Budget;
-use crate::libraries::native::{
-    Call, Error, MAX_DEPTH, Output, Result, STEPS_PER_VALUE, as_number, type_name,
-};
+use crate::libraries::native::{Call, Error, MAX_DEPTH, Output, Result, STEPS_PER_VALUE, as_index};
+use crate::vm::stack::{Slot, Stack, Value};
 
-pub(super) fn encode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
+pub(super) fn encode(call: &Call<'_>, settings: &Settings) -> Result<mlua::Value> {
     let mut encoder = JsonEncoder { budget: call.budget, settings, out: Output::new(call) };
-    encoder.value(&call.args[0], 0)?;
+    Stack::convert(call.lua, &call.args[0], |stack| encoder.value(stack, stack.top(), 0))?;
     encoder.out.finish()
 }
 
@@ -24,17 +23,16 @@ struct JsonEncoder<'a> {
 }
 
 impl JsonEncoder<'_> {
-    fn value(&mut self, value: &Value, depth: usize) -> Result<()> {
+    fn value(&mut self, stack: &mut Stack<'_>, slot: Slot, depth: usize) -> Result<()> {
         self.budget.spend(STEPS_PER_VALUE)?;
-        match value {
-            Value::String(text) => self.string(&text.as_bytes()),
-            Value::Integer(integer) => self.number(*integer as f64),
-            Value::Number(number) => self.number(*number),
+        match stack.get(slot) {
+            Value::String(text) => self.string(text),
+            Value::Number(number) => self.number(number),
             Value::Boolean(true) => self.out.push(b"true"),
             Value::Boolean(false) => self.out.push(b"false"),
-            Value::Table(table) => self.table(table, depth + 1),
-            _ if value.is_nil() || value.is_null() => self.out.push(b"null"),
-            _ => Err(unserialisable(type_name(value), "type not supported")),
+            Value::Table => self.table(stack, slot, depth + 1),
+            other if other == Value::Nil || stack.is_null(slot) => self.out.push(b"null"),
+            _ => Err(unserialisable(stack.type_name(slot), "type not supported")),
         }
     }
 
@@ -42,7 +40,7 @@ impl JsonEncoder<'_> {
         match (number.is_finite(), self.settings.encode_invalid_numbers) {
             (false, Switch::Off) => Err(unserialisable("number", "must not be NaN or Inf")),
             (false, Switch::Null) => self.out.push(b"null"),
-            _ => self.out.push_with(|out| number::write(out, number, self.settings.precision)),
+            _ => self.out.push(significant(number, self.settings.precision).as_bytes()),
         }
     }
 
@@ -66,71 +64,77 @@ impl JsonEncoder<'_> {
         self.out.push(b"\"")
     }
 
-    fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
+    fn table(&mut self, stack: &mut Stack<'_>, table: Slot, depth: usize) -> Result<()> {
         if depth > self.settings.encode_max_depth.min(MAX_DEPTH) {
             let error = if depth > MAX_DEPTH { Error::Limit } else { Error::Message };
             return Err(error(format!("Cannot serialise, excessive nesting ({depth})")));
         }
-        let mark = table.metatable().map(|metatable| metatable.raw_get::<bool>(ARRAY_MARK));
-        let length = match mark.transpose()? {
-            Some(true) => Some(table.raw_len()),
-            _ => self.array_length(table)?,
+        let top = stack.top();
+        let is_marked = stack.push_metatable(table)
+            && !matches!(stack.push_field(-1, ARRAY_MARK), Value::Nil | Value::Boolean(false));
+        stack.truncate(top);
+        let length = match is_marked {
+            true => Some(stack.length(table)),
+            false => self.array_length(stack, table)?,
         };
-        let Some(length) = length else { return self.object(table, depth) };
+        let Some(length) = length else { return self.object(stack, table, depth) };
         self.out.push(b"[")?;
         for index in 1..=length {
             if index > 1 {
                 self.out.push(b",")?;
             }
-            self.value(&table.raw_get(index)?, depth)?;
+            stack.push_item(table, index);
+            self.value(stack, top + 1, depth)?;
+            stack.truncate(top);
         }
         self.out.push(b"]")
     }
 
     /// Returns the highest index, if the table is written as an array. An empty table is not.
-    fn array_length(&self, table: &Table) -> Result<Option<usize>> {
-        let (mut length, mut elements) = (0, 0_usize);
-        for pair in table.pairs::<Value, bool>() {
-            self.budget.spend(STEPS_PER_VALUE)?;
+    fn array_length(&self, stack: &mut Stack<'_>, table: Slot) -> Result<Option<i32>> {
+        let (mut length, mut elements, mut spent) = (Some(0), 0_usize, Ok(()));
+        stack.visit_keys(table, |key| {
+            spent = self.budget.spend(STEPS_PER_VALUE);
             // Larger keys, such as timestamps in milliseconds, make an object in Redis too.
-            let Some(index @ 1..) = pair?.0.as_i32() else { return Ok(None) };
-            length = length.max(index as usize);
+            length = as_index(key, i32::MAX as u32).zip(length).map(|(key, most)| key.max(most));
             elements += 1;
-        }
+            spent.is_ok() && length.is_some()
+        });
+        spent?;
+        let Some(length) = length.map(|length| length as usize) else { return Ok(None) };
         let Settings { sparse_convert, sparse_ratio, sparse_safe, .. } = *self.settings;
         let is_sparse =
             sparse_ratio > 0 && length > sparse_safe.max(elements.saturating_mul(sparse_ratio));
         if is_sparse && sparse_convert == Switch::Off {
             return Err(unserialisable("table", "excessively sparse array"));
         }
-        Ok((length > 0 && !is_sparse).then_some(length))
+        Ok((length > 0 && !is_sparse).then_some(length as i32))
     }
 
-    fn object(&mut self, table: &Table, depth: usize) -> Result<()> {
+    fn object(&mut self, stack: &mut Stack<'_>, table: Slot, depth: usize) -> Result<()> {
         self.out.push(b"{")?;
-        // `Table::for_each` would nest a C call per level, and Lua allows only 200.
-        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
-            let (key, value) = pair?;
-            if index > 0 {
+        let mut is_first = true;
+        stack.for_each(table, |stack, key, value| {
+            if !std::mem::take(&mut is_first) {
                 self.out.push(b",")?;
             }
-            self.key(&key)?;
+            self.key(stack, key)?;
             self.out.push(b":")?;
-            self.value(&value, depth)?;
-        }
+            self.value(stack, value, depth)
+        })?;
         self.out.push(b"}")
     }
 
-    fn key(&mut self, key: &Value) -> Result<()> {
-        if let Value::String(text) = key {
-            return self.string(&text.as_bytes());
+    fn key(&mut self, stack: &Stack<'_>, key: Slot) -> Result<()> {
+        match stack.get(key) {
+            Value::String(text) => self.string(text),
+            Value::Number(number) => {
+                self.out.push(b"\"")?;
+                self.number(number)?;
+                self.out.push(b"\"")
+            }
+            _ => Err(unserialisable(stack.type_name(key), "table key must be a number or string")),
         }
-        let Some(number) = as_number(key) else {
-            return Err(unserialisable(type_name(key), "table key must be a number or string"));
-        };
-        self.out.push(b"\"")?;
-        self.number(number)?;
-        self.out.push(b"\"")
     }
 }
 

@@ -1,37 +1,4 @@
-//! The number syntax of C's `strtod` and `%g`, which CJSON uses in place of JSON's.
-
-use std::io::{self, Write};
-
-/// Writes a number like `%.{precision}g`, for a precision from 1 to 14. NaN has no sign.
-pub(super) fn write(out: &mut Vec<u8>, number: f64, precision: usize) -> io::Result<()> {
-    if number.is_nan() {
-        return out.write_all(b"nan");
-    }
-    if number.is_sign_negative() {
-        out.push(b'-');
-    }
-    let magnitude = number.abs();
-    let integer = magnitude as u64;
-    if integer as f64 == magnitude && integer < 10_u64.pow(precision as u32) {
-        return write!(out, "{integer}");
-    }
-    // The notation depends on the exponent after rounding.
-    let scientific = format!("{magnitude:.*e}", precision - 1);
-    let Some((mantissa, exponent)) = scientific.split_once('e') else {
-        return out.write_all(b"inf");
-    };
-    let exponent: i32 = exponent.parse().map_err(io::Error::other)?;
-    if (-4..precision as i32).contains(&exponent) {
-        let decimals = (precision as i32 - 1 - exponent) as usize;
-        out.write_all(trim_fraction(&format!("{magnitude:.decimals$}")).as_bytes())
-    } else {
-        write!(out, "{}e{exponent:+03}", trim_fraction(mantissa))
-    }
-}
-
-fn trim_fraction(text: &str) -> &str {
-    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
-}
+//! The number syntax of C's `strtod`, which CJSON reads in place of JSON's.
 
 /// Whether the text begins with a form that `decode_invalid_numbers(false)` forbids.
 pub(super) fn is_nonstandard(text: &[u8]) -> bool {

@@ -1,9 +1,10 @@
 //! `cmsgpack.unpack` and its variants: reads MessagePack into Lua values.
 
-use mlua::{MultiValue, Table, Value};
+use mlua::{MultiValue, Value};
 use rmp::Marker;
 
 use crate::libraries::native::{Call, Error, MAX_DEPTH, MAX_VALUES, Result, STEPS_PER_VALUE};
+use crate::vm::stack::{self, Slot, Stack};
 
 const TOO_MANY_VALUES: &str =
     "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
@@ -29,7 +30,7 @@ pub(super) fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Result<MultiVa
         if values.len() == MAX_VALUES {
             return Err(Error::Limit(TOO_MANY_VALUES.into()));
         }
-        values.push_back(reader.value(0)?);
+        values.push_back(Stack::convert(call.lua, &Value::Nil, |stack| reader.value(stack, 0))?);
     }
     if is_partial {
         let next = if reader.rest.is_empty() { -1.0 } else { (length - reader.rest.len()) as f64 };
@@ -54,18 +55,22 @@ enum Header {
 }
 
 impl MsgpackReader<'_> {
-    fn value(&mut self, depth: usize) -> Result<Value> {
+    /// Pushes the next value.
+    fn value(&mut self, stack: &mut Stack<'_>, depth: usize) -> Result<()> {
         self.call.budget.spend(STEPS_PER_VALUE)?;
         match self.header()? {
-            Header::Nil => Ok(Value::Nil),
-            Header::Boolean(boolean) => Ok(Value::Boolean(boolean)),
-            Header::Number(number) => Ok(Value::Number(number)),
+            Header::Nil => stack.push_nil(),
+            Header::Boolean(boolean) => stack.push_boolean(boolean),
+            Header::Number(number) => stack.push_number(number),
             Header::String(length) => {
-                self.call.new_string(self.rest.split_off(..length as usize).ok_or_else(truncated)?)
+                let bytes = self.rest.split_off(..length as usize).ok_or_else(truncated)?;
+                self.call.budget.spend(STEPS_PER_VALUE + bytes.len())?;
+                stack.push_string(bytes);
             }
-            Header::Array(length) => self.array(length, depth + 1).map(Value::Table),
-            Header::Map(length) => self.map(length, depth + 1).map(Value::Table),
+            Header::Array(length) => self.array(stack, length, depth + 1)?,
+            Header::Map(length) => self.map(stack, length, depth + 1)?,
         }
+        Ok(())
     }
 
     fn header(&mut self) -> Result<Header> {
@@ -100,34 +105,32 @@ impl MsgpackReader<'_> {
         })
     }
 
-    fn array(&mut self, length: u32, depth: usize) -> Result<Table> {
-        let table = self.new_table(depth)?;
+    fn array(&mut self, stack: &mut Stack<'_>, length: u32, depth: usize) -> Result<()> {
+        let table = new_table(stack, depth)?;
+        // The input ends before an index overflows, because each value takes a byte of it.
         for index in 1..=length {
-            table.raw_seti(index as usize, self.value(depth)?)?;
+            self.value(stack, depth)?;
+            stack.set_item(table, index as i32);
         }
-        Ok(table)
+        Ok(())
     }
 
-    fn map(&mut self, length: u32, depth: usize) -> Result<Table> {
-        let table = self.new_table(depth)?;
+    fn map(&mut self, stack: &mut Stack<'_>, length: u32, depth: usize) -> Result<()> {
+        let table = new_table(stack, depth)?;
         for _ in 0..length {
-            let (key, value) = (self.value(depth)?, self.value(depth)?);
-            if key.is_nil() || key.as_number().is_some_and(f64::is_nan) {
-                let text = if key.is_nil() { b"table index is nil" } else { b"table index is NaN" };
-                return Err(Error::Value(self.call.new_string(text)?));
-            }
-            table.raw_set(key, value)?;
+            self.value(stack, depth)?;
+            self.value(stack, depth)?;
+            let problem = match stack.get(-2) {
+                stack::Value::Nil => b"table index is nil",
+                stack::Value::Number(key) if key.is_nan() => b"table index is NaN",
+                _ => {
+                    stack.set(table);
+                    continue;
+                }
+            };
+            return Err(Error::Value(self.call.new_string(problem)?));
         }
-        Ok(table)
-    }
-
-    /// Tables start without capacity, as in Redis. Their growth decides the order of `pairs`, and
-    /// the length of an array that contains nil.
-    fn new_table(&self, depth: usize) -> Result<Table> {
-        if depth > MAX_DEPTH {
-            return Err(Error::Limit(format!("Input is nested deeper than {MAX_DEPTH} levels.")));
-        }
-        Ok(self.call.lua.create_table()?)
+        Ok(())
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N]> {
@@ -135,6 +138,16 @@ impl MsgpackReader<'_> {
         self.rest = rest;
         Ok(*bytes)
     }
+}
+
+/// Pushes a table. Tables start without capacity, as in Redis. Their growth decides the order of
+/// `pairs`, and the length of an array that contains nil.
+fn new_table(stack: &mut Stack<'_>, depth: usize) -> Result<Slot> {
+    if depth > MAX_DEPTH {
+        return Err(Error::Limit(format!("Input is nested deeper than {MAX_DEPTH} levels.")));
+    }
+    stack.push_table(0);
+    Ok(stack.top())
 }
 
 fn truncated() -> Error {

@@ -5,9 +5,10 @@ use raftkv_storage::keyspace::panics::{self, Point};
 
 use super::error::{Error, Result};
 use crate::budget::Budget;
+use crate::vm::stack;
 
-/// The deepest nesting of tables that is converted. Each level takes native stack, and two slots
-/// in mlua's reference stack.
+/// The deepest nesting of tables that is converted. Each level takes native stack, and up to three
+/// of the 8,000 slots of a Lua stack frame.
 pub(crate) const MAX_DEPTH: usize = 2_000;
 
 /// The cost of moving one value between Lua and Rust, in steps of the budget.
@@ -88,6 +89,12 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
         Value::LightUserData(_) | Value::Error(_) => "userdata",
         other => other.type_name(),
     }
+}
+
+/// Returns a table's key, if it is an integer from 1 to `max`.
+pub(crate) fn as_index(key: stack::Value<'_>, max: u32) -> Option<u32> {
+    let stack::Value::Number(number) = key else { return None };
+    Some(number as u32).filter(|index| f64::from(*index) == number && (1..=max).contains(index))
 }
 
 /// Converts like a C cast on x86-64: NaN and values out of range give `i64::MIN`.

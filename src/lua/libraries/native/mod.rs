@@ -8,7 +8,7 @@ mod output;
 mod trampoline;
 
 pub(crate) use call::truncate;
-pub(super) use call::{Call, MAX_DEPTH, STEPS_PER_VALUE, as_number, type_name, until_nul};
+pub(super) use call::{Call, MAX_DEPTH, STEPS_PER_VALUE, as_index, type_name, until_nul};
 pub(super) use error::{Error, Result};
 pub(super) use library::{Callback, Library};
 pub(super) use output::Output;
