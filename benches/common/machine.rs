@@ -1,5 +1,6 @@
 //! Facts about the benchmark machine and its processes, mostly from `/proc`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -85,6 +86,16 @@ pub(crate) fn cpu_of(task: &str) -> Fallible<Duration> {
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     let ticks = fields.skip(11).take(4).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
     Ok(Duration::from_micros(ticks * 1_000_000 / rustix::param::clock_ticks_per_second()))
+}
+
+/// Returns the CPU time of each thread of a process, more exactly than [`cpu_of`].
+pub(crate) fn thread_times(pid: u32) -> Fallible<BTreeMap<PathBuf, Duration>> {
+    let time = |thread: PathBuf| {
+        // A thread may end at any time.
+        let stat = fs::read_to_string(thread.join("schedstat")).ok()?;
+        Some((thread, Duration::from_nanos(stat.split(' ').next()?.parse().ok()?)))
+    };
+    Ok(fs::read_dir(format!("/proc/{pid}/task"))?.filter_map(|it| time(it.ok()?.path())).collect())
 }
 
 /// Returns all files below a directory.
