@@ -144,7 +144,7 @@ impl<'a> Stack<'a> {
         &self.shared.meter
     }
 
-    /// As `lua_gettop`. Every method checks its slots, and calls would cost more than its work.
+    /// As `lua_gettop`, but without an FFI call, because every method checks its slots with this.
     #[inline]
     pub(crate) fn top(&self) -> Slot {
         let thread = self.thread.cast::<Thread>();
@@ -158,6 +158,11 @@ impl<'a> Stack<'a> {
 
     pub(crate) fn pop(&mut self, count: c_int) {
         self.truncate(self.top() - count);
+    }
+
+    /// Returns whether the frame can take so many more values. Lua limits it to 8,000.
+    pub(crate) fn has_room(&mut self, count: c_int) -> bool {
+        unsafe { ffi::lua_checkstack(self.thread, count) != 0 }
     }
 
     #[inline]

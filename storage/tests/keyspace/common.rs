@@ -1,7 +1,9 @@
 //! Shared set-up: batches written as text, feature levels, payloads and snapshots.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use raftkv_storage::keyspace::acl::{Caller, Operation, Rules, Users};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, internal, lookup};
 use raftkv_storage::keyspace::waits::Call;
@@ -134,4 +136,12 @@ pub(crate) fn scan_pairs(db: &mut Db, commands: &str) -> BTreeSet<String> {
             return seen;
         }
     }
+}
+
+/// Gives a batch a user with these ACL rules.
+pub(crate) fn with_user(mut batch: Batch, rules: &str) -> Batch {
+    let rules = Rules::parse(&slices(&split(&format!("on {rules}"))), &|_, _, _| Ok(())).unwrap();
+    let users = Users::default().with(&Operation::Set("u".into(), rules).into()).unwrap().0;
+    batch.set_caller(Arc::new(Caller::without_password(&users, 1, b"u").unwrap()));
+    batch
 }

@@ -5,7 +5,7 @@ use raftkv_storage::keyspace::resp::Protocol;
 use raftkv_storage::keyspace::{Cost, FeatureLevel, Reply};
 use raftkv_test_support::keyspace::Db;
 
-use crate::common::{at_level, batch, transaction};
+use crate::common::{at_level, batch, items, transaction, with_user};
 
 const ELEMENTS_MAX: usize = 2_000;
 
@@ -27,6 +27,31 @@ fn keys_and_lcs_need_a_worker_only_if_they_may_be_slow() {
     db.run("FLUSHALL");
     (0..=ELEMENTS_MAX).for_each(|key| drop(db.run(&format!("SET {key} 1"))));
     assert!(is_heavy(&db, "KEYS *"));
+}
+
+#[test]
+fn key_patterns_of_a_user_count_as_work() {
+    let mut db = Db::upgraded();
+    (0..200).for_each(|key| drop(db.run(&format!("SET {key}{} 1", "a".repeat(100)))));
+    let slow = String::from_iter((0..100).map(|at| format!("~*aaaaaaaaaab{at} ")));
+    for (patterns, is_slow) in [("~1* ~2*", false), (slow.trim(), true)] {
+        let as_user = |line| with_user(batch(line), &format!("+@all {patterns}"));
+        let reads = as_user("KEYS *").into_parts(EntryHeader::new(0, 0)).0;
+        assert_eq!(db.keyspace.estimate_cost(&reads, ELEMENTS_MAX) == Cost::Heavy, is_slow);
+        let page = items(db.execute(as_user("SCAN 0 COUNT 1000")).remove(0));
+        assert_eq!(page[0] != Reply::bulk("0"), is_slow);
+    }
+}
+
+#[test]
+fn xread_encodes_the_entries_of_only_one_stream() {
+    let mut db = Db::upgraded();
+    db.run(&format!("XADD s 1 f {}", "x".repeat(4_000)));
+    let mut read = batch("XREAD STREAMS s s s 0 0 0");
+    read.encode_reads_in(Protocol::Resp2);
+    let Reply::ByKey(streams) = db.execute(read).remove(0) else { panic!("there are entries") };
+    let is_encoded = streams.iter().map(|(_, entries)| matches!(entries, Reply::Encoded(_)));
+    assert_eq!(Vec::from_iter(is_encoded), [true, false, false]);
 }
 
 #[test]

@@ -65,6 +65,10 @@ fn recursion_is_bounded() {
         ("cjson.encode_max_depth(1e9) local t = {} t.t = t cjson.encode(t)", "nesting (2001)"),
         (r#"cjson.decode_max_depth(1e9) cjson.decode(('{"a":'):rep(1e5))"#, "structures (2001)"),
         (r"cmsgpack.unpack(('\129\161a'):rep(1e5))", "deeper than 2000 levels"),
+        (
+            r"cmsgpack.unpack(('\129\1'):rep(1999) .. '\1', unpack({}, 1, 7000))",
+            "too many arguments for this nesting",
+        ),
         ("local function f(s) return s:gsub('.', f) end f('a')", "C stack overflow"),
         ("return ('a'):rep(3e5):find(('a?'):rep(3e5))", "true 1 300000"),
     ];

@@ -67,8 +67,8 @@ impl Output {
         self.quantum_bytes
     }
 
-    /// Allows writes as large as leaves time for the other connections, which may all write before
-    /// the next heartbeat. Each system call costs as much as copying tens of kilobytes.
+    /// Raises the write size to this connection's share of 2 MiB, so that one write by every
+    /// connection does not delay a heartbeat. A system call costs as much as copying tens of KiB.
     pub(super) fn share_writes_with(&mut self, connections: usize) {
         const ALL_WRITES_BYTES: usize = 2 << 20;
         const CONNECTIONS_MIN: usize = 4;

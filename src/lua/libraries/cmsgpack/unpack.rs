@@ -146,6 +146,10 @@ fn new_table(stack: &mut Stack<'_>, depth: usize) -> Result<Slot> {
     if depth > MAX_DEPTH {
         return Err(Error::Limit(format!("Input is nested deeper than {MAX_DEPTH} levels.")));
     }
+    // The table, a key and a value. The frame also holds the call's arguments, however many.
+    if !stack.has_room(3) {
+        return Err(Error::Limit("stack overflow (too many arguments for this nesting)".into()));
+    }
     stack.push_table(0);
     Ok(stack.top())
 }

@@ -8,7 +8,7 @@ use crate::budget::Budget;
 use crate::vm::stack;
 
 /// The deepest nesting of tables that is converted. Each level takes native stack, and up to three
-/// of the 8,000 slots of a Lua stack frame.
+/// of the 8,000 slots of a Lua stack frame, which also holds the arguments.
 pub(crate) const MAX_DEPTH: usize = 2_000;
 
 /// The cost of moving one value between Lua and Rust, in steps of the budget.

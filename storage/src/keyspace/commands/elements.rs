@@ -5,7 +5,8 @@
 //! written once for both.
 //!
 //! The estimates of working memory allow [`PART`] bytes for each part of a reply. Once copies would
-//! take more than that, the remaining elements are shared for a RESP client too.
+//! exceed that by the [`ALWAYS_ALLOWED`] bytes of a command, the remaining elements are shared for
+//! a RESP client too.
 
 use bytes::BytesMut;
 

@@ -33,7 +33,8 @@ const RANDOM_TRIES_MAX: usize = 8 * 1024;
 const KEYS_STEPS_MAX: u64 = 1 << 32;
 /// A SCAN returns early after this many glob steps.
 const SCAN_STEPS_MAX: u64 = glob::STEPS_MAX;
-/// A small value is returned whole, so its scan is refused beyond this many steps.
+/// A small value is returned whole, so its scan is refused beyond this many steps. RANDOMKEY gives
+/// up after as many.
 const SMALL_STEPS_MAX: u64 = 8 * SCAN_STEPS_MAX;
 
 pub(super) fn keys(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -56,16 +57,18 @@ pub(super) fn keys(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
     Ok(found)
 }
 
-/// Returns the most work of KEYS, unless there are too many keys to look at. A match may compare
-/// each byte of the pattern with each byte of a key.
+/// Returns the most work of KEYS, in elements. With so many keys that looking at them would be slow
+/// too, it returns `None`. A match may compare each byte of a pattern with each byte of a key.
 pub(super) fn keys_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     const KEYS_MAX: usize = 4096;
-    const STEPS_PER_ELEMENT: usize = 256;
-    let pattern_bytes = args.first().filter(|_| reader.store.len() <= KEYS_MAX)?.len();
-    reader.store.iter().try_fold(0_usize, |work, item| {
-        let steps = pattern_bytes.checked_mul(1 + item.key().len())?;
-        work.checked_add(1 + steps / STEPS_PER_ELEMENT)
-    })
+    const STEPS_PER_ELEMENT: u64 = 32;
+    let pattern_bytes = args.first().filter(|_| reader.store.len() <= KEYS_MAX)?.len() as u64;
+    let steps_to_show = reader.steps_to_show();
+    let steps = reader.store.iter().map(Item::key).try_fold(0_u64, |steps, key| {
+        let own = pattern_bytes * (1 + key.len() as u64) + STEPS_PER_ELEMENT;
+        steps.checked_add(own)?.checked_add(steps_to_show(key))
+    });
+    usize::try_from(steps? / STEPS_PER_ELEMENT).ok()
 }
 
 /// Returns the keys of some items as an array, if it fits into working memory.
@@ -100,7 +103,13 @@ pub(super) fn randomkey(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Repl
     // It then replies null.
     let round = reader.store.iter_from(start).chain(reader.store.iter());
     let is_shown = |item: &&Item| item.is_live(reader.expiry_time) && reader.shows(item.key());
-    let found = round.take(RANDOM_TRIES_MAX).find(is_shown);
+    let (mut steps, steps_to_show) = (0_u64, reader.steps_to_show());
+    let has_steps = |item: &&Item| {
+        let steps_before = steps;
+        steps = steps.saturating_add(steps_to_show(item.key()));
+        steps_before < SMALL_STEPS_MAX
+    };
+    let found = round.take(RANDOM_TRIES_MAX).take_while(has_steps).find(is_shown);
     Ok(found.map_or(Reply::Null, |item| Reply::Bulk(item.key_bytes())))
 }
 
@@ -196,7 +205,7 @@ pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
     let mut next_cursor = 0;
     let mut last = None;
     let mut steps = 0;
-    let is_live = reader.live_filter();
+    let (is_live, steps_to_show) = (reader.live_filter(), reader.steps_to_show());
     // SCAN never returns a cursor beyond the last position, so such a cursor ends the scan.
     let is_known = cursor >> (hash::BITS - LEFT_OUT_BITS) == 0;
     let items = is_known.then(|| reader.store.iter_from(cursor << LEFT_OUT_BITS));
@@ -209,6 +218,7 @@ pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
             break;
         }
         last = Some(cursor);
+        steps += steps_to_show(item.key()).min(SCAN_STEPS_MAX);
         if is_live(item) && reader.shows(item.key()) && options.wants(item, &mut steps) {
             found.push(&item);
             found.extend(options.with_types.then(|| item.value().type_name()).into_iter());

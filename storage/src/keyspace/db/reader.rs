@@ -74,8 +74,17 @@ impl<'a> Reader<'a> {
     /// Returns whether a reply may name a key. Below level 11, a forwarded request may lack its
     /// user's permissions.
     pub(crate) fn shows(&self, key: &[u8]) -> bool {
-        let user = self.user.filter(|_| self.cluster.level.hides_key_names());
-        user.is_none_or(|user| user.sees_all_keys() || user.may_see(key))
+        self.restricted_user().is_none_or(|user| user.may_see(key))
+    }
+
+    /// Returns a function that gives the most glob steps of [`Reader::shows`] for a key.
+    pub(crate) fn steps_to_show(&self) -> impl Fn(&[u8]) -> u64 + use<> {
+        let (per_key, per_byte) = self.restricted_user().map_or((0, 0), User::steps_to_see);
+        move |key| per_byte.saturating_mul(key.len() as u64).saturating_add(per_key)
+    }
+
+    fn restricted_user(&self) -> Option<&'a User> {
+        self.user.filter(|user| self.cluster.level.hides_key_names() && !user.sees_all_keys())
     }
 
     /// Returns a reader of another database.

@@ -25,6 +25,7 @@ use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, WorkEstimate};
+use crate::keyspace::users::caller::Caller;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::value::Value;
@@ -63,7 +64,8 @@ pub(super) fn of_reads(reader: &Reader<'_>, reads: &Reads, elements_max: usize) 
         Cost::Heavy
     } else if reads.is_heavy || reads.may_walk || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES
     {
-        of_commands(reader, None, reads.commands(), None, elements_max)
+        let reader = Reader { user: reads.caller.as_deref().map(Caller::user), ..*reader };
+        of_commands(&reader, None, reads.commands(), None, elements_max)
     } else {
         Cost::Light(0)
     }
@@ -79,6 +81,7 @@ pub(super) fn of_step(
     // Below the limit, an estimate trusts a count such as that of LRANGE 0 9999, even for a short
     // list. A pipeline adds up many estimates, so it first asks for a close one.
     const FEW_ELEMENTS: usize = 128;
+    let reader = &Reader { user: batch.caller().map(Caller::user), ..*reader };
     let cost = |commands: Commands<'_>| {
         [FEW_ELEMENTS.min(elements_max), elements_max].into_iter().find_map(|limit| {
             of_commands(reader, None, commands.clone(), Some(messages), limit).elements()

@@ -42,7 +42,7 @@ pub struct Encoded {
     pub rest: Reply,
 }
 
-/// Why code that only handles replies to other frontends, or to writes, never sees an [`Encoded`].
+/// The panic message for an [`Encoded`] that has reached a script, HTTP or the log.
 pub const ONLY_FOR_RESP: &str = "only the local reads of a RESP client return encoded items";
 
 /// Appends a type byte, a text without line breaks, and a line end.

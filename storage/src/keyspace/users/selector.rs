@@ -200,13 +200,15 @@ pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
     &pattern[..special.unwrap_or(pattern.len())]
 }
 
+/// Returns the prefix of a pattern that is a literal and a star. Most are, and need no matcher.
+pub(super) fn as_prefix(pattern: &[u8]) -> Option<&[u8]> {
+    pattern.strip_suffix(b"*").filter(|prefix| literal_prefix(prefix).len() == prefix.len())
+}
+
 /// Matches a key or channel. A match that exhausts its step budget grants nothing.
 #[must_use]
 pub fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    // Most patterns are a literal prefix and a star, which need no matcher.
-    if let [prefix @ .., b'*'] = pattern
-        && literal_prefix(prefix).len() == prefix.len()
-    {
+    if let Some(prefix) = as_prefix(pattern) {
         return name.starts_with(prefix);
     }
     glob::matches(pattern, name, &mut glob::STEPS_MAX.clone())

@@ -2,7 +2,7 @@
 
 use super::password::Hash;
 use super::rule::{Rule, RuleError, Rules};
-use super::selector::{Redundant, Selector, matches};
+use super::selector::{Redundant, Selector, as_prefix, matches};
 
 const PASSWORDS_MAX: usize = 256;
 const SELECTORS_MAX: usize = 256;
@@ -121,6 +121,15 @@ impl User {
     #[must_use]
     pub fn may_see(&self, key: &[u8]) -> bool {
         self.readable_patterns().any(|pattern| matches(pattern, key))
+    }
+
+    /// Returns the most glob steps that [`User::may_see`] takes: for each key, and for each of its
+    /// bytes.
+    pub(crate) fn steps_to_see(&self) -> (u64, u64) {
+        self.readable_patterns().fold((0, 0), |(per_key, per_byte), pattern| {
+            let matched = if as_prefix(pattern).is_some() { 0 } else { pattern.len() as u64 };
+            (per_key + 1 + pattern.len() as u64 / 4, per_byte + matched)
+        })
     }
 
     /// Returns whether [`User::may_see`] holds for every key.

@@ -1,23 +1,13 @@
 //! A user needs permission for every key that an index could hold.
 
-use std::sync::Arc;
-
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::acl::{Caller, Operation, Rules, Users};
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
 use raftkv_storage::keyspace::script::Speculation;
 
 use super::prepared;
-use crate::common::{batch, slices, transaction};
+use crate::common::{batch, transaction, with_user};
 use crate::keyspace_support::interpreter::Steps;
-use crate::keyspace_support::{Db, show, split};
-
-fn with_user(mut batch: Batch, rules: &str) -> Batch {
-    let rules = Rules::parse(&slices(&split(&format!("on {rules}"))), &|_, _, _| Ok(())).unwrap();
-    let users = Users::default().with(&Operation::Set("u".into(), rules).into()).unwrap().0;
-    batch.set_caller(Arc::new(Caller::without_password(&users, 1, b"u").unwrap()));
-    batch
-}
+use crate::keyspace_support::{Db, show};
 
 /// Returns whether the last command is denied on a leader to which the batch was forwarded.
 fn is_denied(batch: Batch, rules: &str) -> bool {

@@ -227,7 +227,10 @@ pub(super) fn xread(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply
     for (key, stream, start) in wanted {
         let places = stream.places(start, Id::MAX);
         if !places.is_empty() {
-            let entries = Elements::of(reader, stream.iter(places).take(call.count));
+            // Each list may copy a few KiB beyond its estimate, so only the first one is encoded.
+            let protocol = reader.protocol.filter(|_| found.is_empty());
+            let entries =
+                Elements::of(&Reader { protocol, ..*reader }, stream.iter(places).take(call.count));
             found.push((Reply::bulk(key), entries.finish(Reply::Array)));
         }
     }

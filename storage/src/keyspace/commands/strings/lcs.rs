@@ -59,7 +59,8 @@ pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     Some(length(0)?.checked_mul(length(1)?)? / CELLS_PER_ELEMENT)
 }
 
-/// Estimates the working memory: a bit for each pair of bytes, two rows of lengths, and the reply.
+/// Estimates the working memory: a bit for each pair of bytes, a margin of eight bytes for each
+/// column, and the reply. The estimate decides replies, so it must not change.
 pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let length = |key| Some(reader.string(key).ok()?.map_or(0, |string| string.as_bytes().len()));
     let (a, b) = (length(args.first()?)?, length(args.get(1)?)?);
