@@ -49,22 +49,23 @@ pub(crate) fn decimal(value: f64) -> (u64, i32) {
     let scaled_exponent = |power: &Binary| exponent + power.exponent + 64;
     let (power, factor) = POWERS[POWERS.partition_point(|(_, it)| scaled_exponent(it) < ALPHA)];
     let scale = |point| (u128::from(point) * u128::from(factor.significand) + (1 << 63)) >> 64;
-    let [lower, middle, upper] = points.map(scale);
+    let [lower, middle, upper] = points.map(|point| scale(point) as u64);
     // Scaling is exact only to one unit, so the interval shrinks by that much at each end.
     let (mut width, mut distance) = (upper - lower - 2, upper - 1 - middle);
     let fraction_bits = -scaled_exponent(&factor);
 
-    // Takes digits of the upper boundary until the remainder lies within the interval.
+    // Takes digits of the upper boundary until the remainder lies within the interval. At most 60
+    // bits are fractional, so ten times a fraction does not overflow.
     let (mut digits, mut remainder) = (0, upper - 1);
-    let (mut position, mut power_of_ten) = (9, 1_000_000_000_u64);
+    let mut position = (remainder >> fraction_bits).ilog10() as i32;
+    let mut power_of_ten = 10_u64.pow(position as u32);
     let mut unit;
     loop {
-        // This divides the remainder by the unit, without the cost of a 128-bit division.
-        let whole = (remainder >> fraction_bits) as u64;
+        let whole = remainder >> fraction_bits;
         let digit = if position > 0 { whole / power_of_ten } else { whole };
-        unit = u128::from(power_of_ten) << fraction_bits;
+        unit = power_of_ten << fraction_bits;
         digits = digits * 10 + digit;
-        remainder -= u128::from(digit) * unit;
+        remainder -= digit * unit;
         if remainder < width || remainder == width && position >= 0 {
             break;
         }
