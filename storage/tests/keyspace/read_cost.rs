@@ -30,6 +30,31 @@ fn keys_and_lcs_need_a_worker_only_if_they_may_be_slow() {
 }
 
 #[test]
+fn reads_of_a_small_part_of_a_large_key_need_no_worker() {
+    let mut db = Db::upgraded();
+    for at in 0..=ELEMENTS_MAX {
+        for line in ["SADD s #", "ZADD z 1 #", "XADD x * f #", "GEOADD g 10.# 10 #"] {
+            db.run(&line.replace('#', &at.to_string()));
+        }
+    }
+    db.script("SADD few 1 -> 1\nSETRANGE b 4000000 x -> 4000001\nXGROUP CREATE x g 0 -> OK");
+    for (light, heavy) in [
+        ("SINTER s few", "SINTER s s"),
+        ("SINTERCARD 2 s few", "SINTERCARD 1 s LIMIT 0"),
+        ("SDIFF few s", "SDIFF s few"),
+        ("ZINTER 2 z few", "ZINTER 2 z s"),
+        ("ZINTERCARD 2 z missing", "ZINTERCARD 2 z s"),
+        ("ZDIFF 2 few z", "ZDIFF 2 z few"),
+        ("XINFO GROUPS x; XINFO STREAM x; XINFO CONSUMERS x g", "XINFO STREAM x FULL"),
+        ("BITCOUNT b -100 -1", "BITCOUNT b 8000000 -1 BIT"),
+        ("GEORADIUS_RO g 10.5 10 100 m", "GEOSEARCH g FROMMEMBER 1 BYRADIUS 900 km COUNT 1 ANY"),
+        ("BITPOS b 1 0 99", "BITPOS b 1 0"),
+    ] {
+        assert!(!is_heavy(&db, light) && is_heavy(&db, heavy), "{light}, {heavy}");
+    }
+}
+
+#[test]
 fn key_patterns_of_a_user_count_as_work() {
     let mut db = Db::upgraded();
     (0..200).for_each(|key| drop(db.run(&format!("SET {key}{} 1", "a".repeat(100)))));

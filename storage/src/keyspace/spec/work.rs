@@ -1,6 +1,7 @@
 //! Work estimates for command specs, counted in collection elements visited.
 
 use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::number::parse_i64;
 
 /// Returns the most elements that a call visits, given its arguments and the number in its keys.
 pub(crate) type WorkEstimate = fn(&[&[u8]], usize) -> usize;
@@ -24,4 +25,27 @@ pub(crate) const BYTES_PER_ELEMENT: usize = 1 << 10;
 /// gap is filled with zeros.
 pub(crate) fn edit(elements: usize, reach: usize) -> usize {
     elements.max(reach / BYTES_PER_ELEMENT)
+}
+
+/// Counts the work of an intersection, which looks up the members of its smallest key in all keys.
+pub(crate) fn of_intersection(reader: &Reader<'_>, keys: &[&[u8]]) -> Option<usize> {
+    let sizes = keys.iter().map(|key| collection_size(reader, key));
+    sizes.min()??.checked_mul(keys.len())
+}
+
+/// Counts the work of a difference, which looks up the members of its first key in all keys.
+pub(crate) fn of_difference(reader: &Reader<'_>, keys: &[&[u8]]) -> Option<usize> {
+    collection_size(reader, keys.first()?)?.checked_mul(keys.len())
+}
+
+/// Returns the keys that follow their number, as in SINTERCARD.
+pub(crate) fn numbered_keys<'s, 'a>(args: &'s [&'a [u8]]) -> Option<&'s [&'a [u8]]> {
+    let count = usize::try_from(parse_i64(args.first()?)?).ok()?;
+    args[1..].get(..count)
+}
+
+/// Returns the size of a key in elements, or `None` for a string.
+fn collection_size(reader: &Reader<'_>, key: &[u8]) -> Option<usize> {
+    let Some(item) = reader.get(key) else { return Some(0) };
+    Some(reader.elements(key)?.max(item.footprint() / BYTES_PER_ELEMENT))
 }

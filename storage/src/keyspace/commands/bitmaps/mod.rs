@@ -27,7 +27,10 @@ use offset::{check_length, checked_place};
 use range::{bitcount, bitpos};
 
 pub(super) const SPECS: &[Spec] = &Family::new("bitmap", &[F::CAT_BITMAP]).of([
-    Spec::read_key(352, "bitcount", -2, bitcount).work(WHOLE).since("2.6.0"),
+    Spec::read_key(352, "bitcount", -2, bitcount)
+        .work(WHOLE)
+        .counted_by(|reader, args| range::work(reader, args.first()?, args.get(1..)?))
+        .since("2.6.0"),
     Spec::write_key(353, "bitfield", -2, bitfield)
         .with(&[F::DENYOOM])
         .grows(Growth::Offset)
@@ -47,7 +50,10 @@ pub(super) const SPECS: &[Spec] = &Family::new("bitmap", &[F::CAT_BITMAP]).of([
         .key_flags(&["OW update", "RO access"])
         .since("2.6.0")
         .validated_by(|args| operator(args, FeatureLevel::LATEST).map(drop)),
-    Spec::read_key(356, "bitpos", -3, bitpos).work(WHOLE).since("2.8.7"),
+    Spec::read_key(356, "bitpos", -3, bitpos)
+        .work(WHOLE)
+        .counted_by(|reader, args| range::work(reader, args.first()?, args.get(2..)?))
+        .since("2.8.7"),
     Spec::read_key(357, "getbit", 3, getbit).with(&[F::FAST]).since("2.2.0"),
     Spec::write_key(358, "setbit", 4, setbit)
         .with(&[F::DENYOOM])

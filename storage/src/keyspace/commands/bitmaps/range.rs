@@ -12,6 +12,7 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
 use crate::keyspace::values::value::Str;
 
 /// A string is read in pieces of this many bits, because a script's edited string is not
@@ -72,6 +73,14 @@ fn pieces(
         let bytes = string.read(offset / 8..end.div_ceil(8));
         (offset, bytes, bits.start.saturating_sub(offset)..end - offset)
     })
+}
+
+/// Returns the size of a range with a start and an end, in elements.
+pub(super) fn work(reader: &Reader<'_>, key: &[u8], range: &[&[u8]]) -> Option<usize> {
+    let (start, end) = (integer(range.first()?).ok()?, integer(range.get(1)?).ok()?);
+    let unit = range.get(2).map_or(Ok(Unit::Byte), |name| Unit::parse(name)).ok()?;
+    let bits = unit.range(|length| clamped(start, end, length), reader.string(key).ok()??.len());
+    Some(bits.len() / 8 / BYTES_PER_ELEMENT)
 }
 
 pub(super) fn bitcount(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

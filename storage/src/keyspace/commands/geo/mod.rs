@@ -48,7 +48,8 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
     Spec::read_key(381, "georadius_ro", -6, |reader, args| show(reader, args, RADIUS_RO))
         .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, RADIUS_RO)))
         .since("3.2.10")
-        .work(WHOLE),
+        .work(WHOLE)
+        .counted_by(|reader, args| search::work(reader, args, RADIUS_RO)),
     Spec::write_key(382, "georadiusbymember", -5, |it, args| query_or_store(it, args, MEMBER))
         .stores_result()
         .key_flags(&["RO access"])
@@ -60,11 +61,13 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
     Spec::read_key(383, "georadiusbymember_ro", -5, |reader, args| show(reader, args, MEMBER_RO))
         .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, MEMBER_RO)))
         .since("3.2.10")
-        .work(WHOLE),
+        .work(WHOLE)
+        .counted_by(|reader, args| search::work(reader, args, MEMBER_RO)),
     Spec::read_key(384, "geosearch", -7, |reader, args| show(reader, args, Search))
         .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, Search)))
         .since("6.2.0")
-        .work(WHOLE),
+        .work(WHOLE)
+        .counted_by(|reader, args| search::work(reader, args, Search)),
     Spec::write(385, "geosearchstore", -8, |it, args| query_or_store(it, args, SearchStore))
         .limited_if(|_| true)
         .stores_result()

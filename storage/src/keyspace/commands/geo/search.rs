@@ -397,3 +397,12 @@ pub(super) fn read_cost(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) ->
     let (request, _) = GeoQuery::parse(reader, args, form).ok()?;
     Some(request.read_cost(request.candidates()?))
 }
+
+/// Returns the members that a read visits. A polygon has an argument for each coordinate of its
+/// vertices, and each member is tested against all of them.
+pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Option<usize> {
+    const ARGUMENTS_PER_ELEMENT: usize = 16;
+    // With ANY it may visit all candidates, and find fewer than its COUNT.
+    let request = GeoQuery { is_any: false, ..GeoQuery::parse(reader, args, form).ok()?.0 };
+    request.candidates()?.checked_mul(1 + args.len() / ARGUMENTS_PER_ELEMENT)
+}

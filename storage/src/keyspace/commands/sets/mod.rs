@@ -18,7 +18,7 @@ use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{self, Growth, POPPED};
-use crate::keyspace::spec::work::WHOLE;
+use crate::keyspace::spec::work::{self, WHOLE};
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::members;
 use crate::keyspace::values::sequence::Sharer;
@@ -32,6 +32,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("set", &[F::CAT_SET]).of([
         .demand(Demand::AtMost(|reader, args| demand::merged::<0, 1>(reader, args.get(..1)?)))
         .keys_at(1, -1, 1)
         .work(WHOLE)
+        .counted_by(work::of_difference)
         .since("1.0.0")
         .tips(&["nondeterministic_output_order"]),
     Spec::write(227, "sdiffstore", -3, sdiffstore)
@@ -44,11 +45,13 @@ pub(super) const SPECS: &[Spec] = &Family::new("set", &[F::CAT_SET]).of([
         .demand(Demand::AtMost(demand::smallest))
         .keys_at(1, -1, 1)
         .work(WHOLE)
+        .counted_by(work::of_intersection)
         .since("1.0.0")
         .tips(&["nondeterministic_output_order"]),
     Spec::read(229, "sintercard", -3, sintercard)
         .more_keys(&[KeySpec::counted(1, "RO access")])
         .work(WHOLE)
+        .counted_by(|reader, args| work::of_intersection(reader, work::numbered_keys(args)?))
         .since("7.0.0"),
     Spec::write(230, "sinterstore", -3, sinterstore)
         .demand(Demand::AtMost(|reader, args| demand::smallest(reader, args.get(1..)?)))

@@ -98,6 +98,14 @@ fn full_count(args: &[&[u8]]) -> Result<usize, Reply> {
     }
 }
 
+/// Returns the parts of the reply, except for FULL, whose estimate rests on a sample.
+pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let stream = reader.kind::<Stream>(args.get(1)?).ok()??;
+    let last = || stream.iter_back(stream.places(Id::MIN, Id::MAX)).next();
+    let parts = cost(reader, args).filter(|_| full_count(args).is_err())? / PART;
+    Some(parts + last().map_or(0, |entry| entry.texts().count()))
+}
+
 /// Estimates the working memory of XINFO.
 pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     /// The description of a group or a consumer.

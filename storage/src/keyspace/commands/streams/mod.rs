@@ -121,7 +121,8 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .flags_only(&[])
         .since("5.0.0")
         .contains(info::XINFO)
-        .work(WHOLE),
+        .work(WHOLE)
+        .counted_by(info::work),
     Spec::read_key(321, "xlen", 2, xlen).with(&[F::FAST]).key_flags(&["RO"]).since("5.0.0"),
     Spec::write_key(333, "xnack", -7, release::xnack)
         .on_queue(QueueRole::Consumes)

@@ -25,7 +25,7 @@ use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{self, POPPED_PAIR, QueueRole};
-use crate::keyspace::spec::work::WHOLE;
+use crate::keyspace::spec::work::{self, WHOLE};
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::zset::{Member, Zset};
@@ -75,6 +75,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .demand(Demand::Estimated(|reader, args| reader.sorting(args.get(1)?, usize::MAX)))
         .more_keys(&[KeySpec::counted(1, "RO access")])
         .work(WHOLE)
+        .counted_by(|reader, args| work::of_difference(reader, work::numbered_keys(args)?))
         .since("6.2.0"),
     Spec::write_key(263, "zdiffstore", -4, zdiffstore)
         .stores_result()
@@ -91,10 +92,12 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .demand(Demand::Estimated(memory::intersection))
         .more_keys(&[KeySpec::counted(1, "RO access")])
         .work(WHOLE)
+        .counted_by(|reader, args| work::of_intersection(reader, work::numbered_keys(args)?))
         .since("6.2.0"),
     Spec::read(266, "zintercard", -3, zintercard)
         .more_keys(&[KeySpec::counted(1, "RO access")])
         .work(WHOLE)
+        .counted_by(|reader, args| work::of_intersection(reader, work::numbered_keys(args)?))
         .since("7.0.0"),
     Spec::write_key(267, "zinterstore", -4, zinterstore)
         .stores_result()
