@@ -11,8 +11,11 @@ const READS: &str = "LRANGE l 0 -1|LRANGE l 3 2|HGETALL h|HKEYS h|HVALS h|HSCAN 
     XRANGE x - +|XREVRANGE x + - COUNT 70|XREAD STREAMS x x 0 5|SCAN 0 COUNT 1000 WITHTYPE|\
     HRANDFIELD one -3 WITHVALUES|SRANDMEMBER single -3";
 
-/// Returns commands that store `count` elements of each type, of the lengths that `length` gives.
-fn fill(count: usize, length: fn(usize) -> usize) -> String {
+/// Gives the length of the element at an index.
+type Length = fn(usize) -> usize;
+
+/// Returns commands that store `count` elements of each type.
+fn fill(count: usize, length: Length) -> String {
     let add = |at: usize| {
         let (text, score, id) =
             (format!("{at}{}", "x".repeat(length(at))), at as f64 / 8.0, at + 1);
@@ -28,7 +31,7 @@ fn fill(count: usize, length: fn(usize) -> usize) -> String {
 #[tokio::test]
 async fn encoded_elements_equal_shared_ones() {
     // Nothing but copies, copies that take more than one write, and copies before shared elements.
-    let shapes: [(usize, fn(usize) -> usize); 5] = [
+    let shapes: [(usize, Length); 5] = [
         (12, |_| 0),
         (2_500, |_| 8),
         (200, |at| at),
