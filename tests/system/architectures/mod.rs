@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Node A is the arm64 binary. Nodes B and C are the binary under test, which must also come from
-//! `.ci/build-portable`: all three run on glibc 2.28, which `.ci/install-emulation` provides.
+//! `.ci/build-portable`: all three run on glibc 2.28, which `.ci/install-emulation` provides. After
+//! the tour, node C runs on an emulated x86-64 processor that has no wide vector instructions.
 
 mod numbers;
 mod tour;
@@ -46,10 +47,11 @@ pub(crate) fn main() -> ExitCode {
         println!("ok: the README's tour, over TLS and with an arm64 leader");
 
         let mut cluster = mixed_cluster(&arm64, &[&FLAGS[..], &[FORWARD]].concat());
+        use_baseline_processor(&mut cluster.nodes[2]);
         cluster.start_all();
         cluster.settle();
         let count = compare_replies(&cluster);
-        println!("ok: {count} floating-point, geo, search and Lua commands have equal replies");
+        println!("ok: {count} commands on numbers, bits and vectors have equal replies");
         let count = send_generated_commands(&cluster);
         println!("ok: the digests agree after {count} generated commands of all types");
         exchange_architectures(&mut cluster, &arm64);
@@ -81,6 +83,11 @@ fn set_program(node: &mut Node, arm64: Option<&str>) {
     node.program = arm64.map_or_else(program, Into::into);
 }
 
+/// Makes an x86-64 node take the code paths for a processor without AVX2 and POPCNT.
+fn use_baseline_processor(node: &mut Node) {
+    node.host.enter.splice(..0, ["qemu-x86_64", "-cpu", "qemu64"].map(String::from));
+}
+
 /// Makes this node the leader, and connects to it.
 fn lead(node: &Node) -> Resp {
     wait_until("a leadership transfer", || {
@@ -91,10 +98,10 @@ fn lead(node: &Node) -> Resp {
 }
 
 /// Only a leader computes the replies to its own clients, and runs scripts. So the same commands
-/// run once under a leader of each architecture. Returns their number.
+/// run once under a leader on each processor. Returns their number.
 fn compare_replies(cluster: &Cluster) -> usize {
     let commands = numbers::commands(&mut Random::for_part(seed(), "numbers"));
-    let [arm64, x86_64] = [0, 1].map(|at| {
+    let [arm64, x86_64, baseline] = [0, 1, 2].map(|at| {
         let mut client = lead(&cluster.nodes[at]);
         assert_eq!(client.say("FLUSHALL"), "OK");
         let replies = Vec::from_iter(commands.iter().map(|command| client.call(command).unwrap()));
@@ -102,10 +109,11 @@ fn compare_replies(cluster: &Cluster) -> usize {
         cluster.assert_converged();
         replies
     });
-    for ((command, arm64), x86_64) in commands.iter().zip(&arm64).zip(&x86_64) {
+    for (at, command) in commands.iter().enumerate() {
+        let (arm64, x86_64, baseline) = (&arm64[at], &x86_64[at], &baseline[at]);
         let words = Vec::from_iter(command.iter().map(|word| String::from_utf8_lossy(word)));
         assert!(!arm64.is_error(), "{words:?}: {arm64:?}");
-        assert_eq!(arm64, x86_64, "{words:?}");
+        assert_eq!([arm64, baseline], [x86_64; 2], "{words:?}");
     }
     // Every replica executes a forwarded transaction, and keeps its replies for a retry. The digest
     // therefore covers the results of these reads too.

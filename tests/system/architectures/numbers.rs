@@ -1,5 +1,5 @@
-//! Commands whose results depend on floating-point arithmetic, with random operands. All of them
-//! succeed, and their replies depend only on the earlier ones.
+//! Commands whose results depend on floating-point arithmetic or on vector instructions, with
+//! random operands. All of them succeed, and their replies depend only on the earlier ones.
 
 use raftkv_test_support::random::Random;
 
@@ -19,7 +19,7 @@ const SETUP: [&str; 2] = [
      ip VECTOR FLAT 6 TYPE FLOAT32 DIM 37 DISTANCE_METRIC IP",
     r#"JSON.SET json $ {"sum":0.1,"product":1.1}"#,
 ];
-const ROUND: [&str; 31] = [
+const ROUND: [&str; 42] = [
     "INCRBYFLOAT float x",
     "HINCRBYFLOAT hash field x",
     "JSON.NUMINCRBY json $.sum x",
@@ -34,6 +34,17 @@ const ROUND: [&str; 31] = [
     "SORT list STORE sorted",
     "PFADD counter elements",
     "PFCOUNT counter",
+    "PFADD counter# elements",
+    "PFCOUNT counter counter#",
+    "PFMERGE merged counter counter#",
+    "GET merged",
+    "APPEND bits vector",
+    "BITOP XOR mixed mixed bits merged",
+    "BITOP ANDOR masked bits mixed merged",
+    "BITCOUNT masked",
+    "SETBIT sparse 1#000 1",
+    "BITPOS sparse 1 #",
+    "LCS bits masked LEN",
     "GEOADD places lon lat place#",
     "GEODIST places place0 place# ft",
     "GEOSEARCH places FROMLONLAT lon lat BYRADIUS 9000 km ASC WITHDIST WITHCOORD WITHHASH",
