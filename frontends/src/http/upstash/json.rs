@@ -84,6 +84,10 @@ struct Lossy<'a>(&'a [u8]);
 
 impl fmt::Display for Lossy<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Validating a whole text is several times faster than cutting it into chunks.
+        if let Ok(text) = str::from_utf8(self.0) {
+            return formatter.write_str(text);
+        }
         for chunk in self.0.utf8_chunks() {
             formatter.write_str(chunk.valid())?;
             if !chunk.invalid().is_empty() {
