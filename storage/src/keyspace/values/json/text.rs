@@ -127,6 +127,9 @@ impl<'a> Printer<'a> {
 
     fn new_line(&mut self) -> Printed {
         let Layout { indent, newline, .. } = self.layout;
+        if newline.is_empty() && indent.is_empty() {
+            return Ok(());
+        }
         self.raw(newline)?;
         let levels = if indent.is_empty() { 0 } else { self.depth };
         (0..levels).try_for_each(|_| self.raw(indent))
