@@ -118,7 +118,7 @@ fn held_with(reply: &Reply, string: &impl Fn(&Bytes, usize) -> usize) -> usize {
         Reply::Formatted(format, text) => 2 * PART + string(text, format.len() + text.len()),
         Reply::Boolean(_) => 2 * PART,
         Reply::ByProtocol(shapes) => 2 * PART + sampled(&shapes[..], part),
-        Reply::Encoded(encoded) => encoded.bytes.len() + part(&encoded.rest),
+        Reply::Encoded(encoded) => encoded.bytes.capacity() + part(&encoded.rest),
         _ => 0,
     }
 }
