@@ -157,7 +157,8 @@ impl Reply {
             Self::Formatted(format, text) => TAGGED + format.len() + text.len(),
             Self::Boolean(_) => TAGGED,
             Self::ByProtocol(shapes) => TAGGED + shapes.iter().map(Self::bytes).sum::<usize>(),
-            Self::Encoded(encoded) => encoded.bytes.len() + encoded.rest.bytes(),
+            // A pipeline's part must end before its replies hold more memory than a part may.
+            Self::Encoded(encoded) => encoded.bytes.capacity() + encoded.rest.bytes(),
         };
         size_of::<Self>() + inner
     }
