@@ -3,7 +3,6 @@
 //! A small object is searched member by member. A larger one has an index from the hash of a name
 //! to the member's serial number, which, unlike its position, survives the removal of others.
 
-use arrayvec::ArrayVec;
 use triomphe::Arc;
 
 use super::tree::{self, Entry, Tree};
@@ -83,32 +82,6 @@ impl IndexEntry {
 }
 
 impl Object {
-    /// Builds the object that [`Object::insert`] would build from the members that `next` returns.
-    /// A small one takes a single allocation for them, and shares their names.
-    pub(super) fn from_members<E>(
-        mut next: impl FnMut() -> Result<Option<(Arc<str>, Json)>, E>,
-    ) -> Result<Self, E> {
-        let mut first = ArrayVec::<Member, UNINDEXED_MAX>::new();
-        while !first.is_full()
-            && let Some((name, value)) = next()?
-        {
-            match first.iter().position(|member| *member.name == *name) {
-                Some(position) => first[position].value = value,
-                None => first.push(Member { serial: first.len() as u64, name, value }),
-            }
-        }
-        let has_more = first.is_full();
-        let mut object =
-            Self(Arc::new(Members { ordered: first.drain(..).collect(), index: None }));
-        if has_more {
-            while let Some((name, value)) = next()? {
-                object.insert(&name, value);
-            }
-            object.shrink();
-        }
-        Ok(object)
-    }
-
     pub(crate) fn len(&self) -> usize {
         self.0.ordered.len()
     }

@@ -1,12 +1,10 @@
 //! Parses JSON text with `serde_json`, within the limits of depth and size.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::fmt;
 
 use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Deserializer;
-use triomphe::Arc;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::array::Array;
 use super::error::JsonError;
@@ -24,8 +22,8 @@ pub(crate) fn parse(text: &[u8]) -> Result<Json, JsonError> {
 /// times its length.
 pub(crate) fn parse_within(text: &[u8], bytes_max: usize) -> Result<Json, JsonError> {
     let bytes_max = bytes_max.min(DOCUMENT_BYTES_MAX);
-    let (used, names) = (Cell::new(0), RecentNames::default());
-    let builder = Builder { used: &used, bytes_max, names: &names };
+    let used = Cell::new(0);
+    let builder = Builder { used: &used, bytes_max };
     let mut input = Deserializer::from_slice(text);
     let parsed = builder.deserialize(&mut input).and_then(|value| input.end().map(|()| value));
     let parsed = parsed.or_else(|error| {
@@ -61,35 +59,6 @@ fn punctuation(text: &[u8]) -> Option<(u8, &[u8])> {
 struct Builder<'a> {
     used: &'a Cell<usize>,
     bytes_max: usize,
-    names: &'a RecentNames,
-}
-
-/// Parses the names of members. The objects of an array usually have the same names, which then
-/// share their allocations.
-#[derive(Default)]
-struct RecentNames(RefCell<[Option<Arc<str>>; 32]>);
-
-impl<'de> DeserializeSeed<'de> for &RecentNames {
-    type Value = Arc<str>;
-
-    fn deserialize<D: de::Deserializer<'de>>(self, input: D) -> Result<Arc<str>, D::Error> {
-        input.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for &RecentNames {
-    type Value = Arc<str>;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a string")
-    }
-
-    fn visit_str<E: de::Error>(self, name: &str) -> Result<Arc<str>, E> {
-        let mut names = self.0.borrow_mut();
-        let at = xxh3_64(name.as_bytes()) as usize % names.len();
-        names[at].take_if(|known| **known != *name);
-        Ok(Arc::clone(names[at].get_or_insert_with(|| name.into())))
-    }
 }
 
 impl Builder<'_> {
@@ -178,11 +147,12 @@ impl<'de> Visitor<'de> for Builder<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Json, A::Error> {
         self.count(JSON_VALUE + JSON_CONTAINER)?;
-        let object = Object::from_members(|| {
-            let Some(name) = members.next_key_seed(self.names)? else { return Ok(None) };
+        let mut object = Object::default();
+        while let Some(name) = members.next_key::<String>()? {
             self.count(footprint::json_name(name.len()))?;
-            Ok(Some((name, members.next_value_seed(self)?)))
-        });
-        object.map(Json::Object)
+            object.insert(&name, members.next_value_seed(self)?);
+        }
+        object.shrink();
+        Ok(object.into())
     }
 }

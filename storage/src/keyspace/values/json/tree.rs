@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 use std::{ptr, slice};
 
-use arrayvec::ArrayVec;
 use triomphe::Arc;
 
 use crate::keyspace::values::relocation::{Relocation, move_value};
@@ -382,14 +381,7 @@ pub(super) fn enter<'a, T: Default>(
 impl<T: Entry> FromIterator<T> for Tree<T> {
     fn from_iter<I: IntoIterator<Item = T>>(entries: I) -> Self {
         let mut entries = entries.into_iter().fuse();
-        // A parser does not know the length. Growing a vector and shrinking it would copy it twice.
-        let mut buffer = ArrayVec::<T, LEAF_MAX>::new();
-        let mut next_leaf = || {
-            buffer.extend(entries.by_ref().take(LEAF_MAX));
-            let mut leaf = Vec::with_capacity(buffer.len());
-            leaf.extend(buffer.drain(..));
-            Self::leaf(leaf)
-        };
+        let mut next_leaf = || Self::leaf(entries.by_ref().take(LEAF_MAX).collect());
         let (first, mut next) = (next_leaf(), next_leaf());
         if next.len == 0 {
             return first;
