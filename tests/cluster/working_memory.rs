@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use raftkv_test_support::process::client::{Resp, Value, http};
 use raftkv_test_support::process::{Cluster, FORWARD, Node, Permit, TIMEOUT};
 
-/// A list of this length takes 4 MB, and a reply with all of it 32 to 40 MB.
+/// A list of this length takes 4 MB, and a reply with all of it 40 MB.
 const ELEMENTS: usize = 1_000_000;
 const READ_ALL: &str = "LRANGE list 0 -1\r\n";
 

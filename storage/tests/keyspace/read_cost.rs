@@ -38,6 +38,10 @@ fn reads_of_a_small_part_of_a_large_key_need_no_worker() {
         }
     }
     db.script("SADD few 1 -> 1\nSETRANGE b 4000000 x -> 4000001\nXGROUP CREATE x g 0 -> OK");
+    // The set `wide` has fewer members than `three`, but one of them is long.
+    db.run(&format!("SADD wide a {}", "w".repeat(3 << 20)));
+    db.run("SADD three 1 2 3");
+    (0..200).for_each(|member| drop(db.run(&format!("ZADD some 1 {member}"))));
     for (light, heavy) in [
         ("SINTER s few", "SINTER s s"),
         ("SINTERCARD 2 s few", "SINTERCARD 1 s LIMIT 0"),
@@ -48,6 +52,10 @@ fn reads_of_a_small_part_of_a_large_key_need_no_worker() {
         ("XINFO GROUPS x; XINFO STREAM x; XINFO CONSUMERS x g", "XINFO STREAM x FULL"),
         ("BITCOUNT b -100 -1", "BITCOUNT b 8000000 -1 BIT"),
         ("GEORADIUS_RO g 10.5 10 100 m", "GEOSEARCH g FROMMEMBER 1 BYRADIUS 900 km COUNT 1 ANY"),
+        ("XREAD STREAMS x x $ +", "XREAD STREAMS x x $ 0"),
+        ("SINTERCARD 2 few wide", "SINTERCARD 2 three wide"),
+        ("SDIFF few wide", "SDIFF three wide"),
+        ("ZDIFF 2 some few", &format!("ZDIFF 21 some{}", " few".repeat(20))),
         ("BITPOS b 1 0 99", "BITPOS b 1 0"),
     ] {
         assert!(!is_heavy(&db, light) && is_heavy(&db, heavy), "{light}, {heavy}");
@@ -55,14 +63,31 @@ fn reads_of_a_small_part_of_a_large_key_need_no_worker() {
 }
 
 #[test]
+fn search_after_a_write_is_not_estimated_from_the_old_keys() {
+    let mut db = Db::upgraded();
+    (0..=ELEMENTS_MAX).for_each(|at| drop(db.run(&format!("GEOADD g 10.{at} 10 {at}"))));
+    db.run("GEOADD g 90 0 me");
+    let cost = |lines| {
+        let payload = batch(lines).into_parts(EntryHeader::new(0, 0)).1.unwrap();
+        db.keyspace.estimate_entry_cost(None, &payload, ELEMENTS_MAX)
+    };
+    assert_eq!(cost("GEOADD g 10 10 me; GEOSEARCH g FROMMEMBER me BYRADIUS 500 km"), Cost::Heavy);
+    assert_ne!(cost("ZINTERSTORE d 2 g missing"), Cost::Heavy);
+}
+
+#[test]
 fn key_patterns_of_a_user_count_as_work() {
     let mut db = Db::upgraded();
     (0..200).for_each(|key| drop(db.run(&format!("SET {key}{} 1", "a".repeat(100)))));
     let slow = String::from_iter((0..100).map(|at| format!("~*aaaaaaaaaab{at} ")));
-    for (patterns, is_slow) in [("~1* ~2*", false), (slow.trim(), true)] {
+    let exact = String::from_iter((0..100).map(|at| format!("~some:exact:key:{at} ")));
+    // KEYS is estimated by the worst case, whereas SCAN counts the steps that it takes.
+    for (patterns, may_be_slow, is_slow) in
+        [("~1* ~2*", false, false), (exact.trim(), true, false), (slow.trim(), true, true)]
+    {
         let as_user = |line| with_user(batch(line), &format!("+@all {patterns}"));
         let reads = as_user("KEYS *").into_parts(EntryHeader::new(0, 0)).0;
-        assert_eq!(db.keyspace.estimate_cost(&reads, ELEMENTS_MAX) == Cost::Heavy, is_slow);
+        assert_eq!(db.keyspace.estimate_cost(&reads, ELEMENTS_MAX) == Cost::Heavy, may_be_slow);
         let page = items(db.execute(as_user("SCAN 0 COUNT 1000")).remove(0));
         assert_eq!(page[0] != Reply::bulk("0"), is_slow);
     }

@@ -51,9 +51,9 @@ pub(super) struct Elements<T> {
 impl<T> Elements<T> {
     /// Starts a reply that will have at least `expected_count` elements.
     pub(super) fn new(reader: &Reader<'_>, expected_count: usize) -> Self {
-        const USUAL_ELEMENT_BYTES: usize = 32;
         const BYTES_MIN: usize = 256;
-        let bytes = (expected_count * USUAL_ELEMENT_BYTES).max(BYTES_MIN);
+        // A smaller buffer could double to more than the estimate allows.
+        let bytes = (expected_count * PART).max(BYTES_MIN);
         Self {
             protocol: reader.protocol,
             encoded: BytesMut::with_capacity(reader.protocol.map_or(0, |_| bytes)),

@@ -33,8 +33,8 @@ const RANDOM_TRIES_MAX: usize = 8 * 1024;
 const KEYS_STEPS_MAX: u64 = 1 << 32;
 /// A SCAN returns early after this many glob steps.
 const SCAN_STEPS_MAX: u64 = glob::STEPS_MAX;
-/// A small value is returned whole, so its scan is refused beyond this many steps. RANDOMKEY gives
-/// up after as many.
+/// A small value is returned whole, so its scan is refused beyond this many steps. RANDOMKEY also
+/// gives up after this many.
 const SMALL_STEPS_MAX: u64 = 8 * SCAN_STEPS_MAX;
 
 pub(super) fn keys(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -102,15 +102,15 @@ pub(super) fn randomkey(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Repl
     // After a mass expiry, or for a user with a tiny share of the keys, it may find no key in time.
     // It then replies null.
     let round = reader.store.iter_from(start).chain(reader.store.iter());
-    let is_shown = |item: &&Item| item.is_live(reader.expiry_time) && reader.shows(item.key());
-    let (mut steps, steps_to_show) = (0_u64, reader.steps_to_show());
-    let has_steps = |item: &&Item| {
-        let steps_before = steps;
-        steps = steps.saturating_add(steps_to_show(item.key()));
-        steps_before < SMALL_STEPS_MAX
-    };
-    let found = round.take(RANDOM_TRIES_MAX).take_while(has_steps).find(is_shown);
-    Ok(found.map_or(Reply::Null, |item| Reply::Bulk(item.key_bytes())))
+    let mut steps = 0;
+    for item in round.take(RANDOM_TRIES_MAX) {
+        if item.is_live(reader.expiry_time) && reader.shows_counting(item.key(), &mut steps) {
+            return Ok(Reply::Bulk(item.key_bytes()));
+        } else if steps > SMALL_STEPS_MAX {
+            break;
+        }
+    }
+    Ok(Reply::Null)
 }
 
 /// What a scan iterates over. It decides which options are valid.
@@ -205,7 +205,7 @@ pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
     let mut next_cursor = 0;
     let mut last = None;
     let mut steps = 0;
-    let (is_live, steps_to_show) = (reader.live_filter(), reader.steps_to_show());
+    let is_live = reader.live_filter();
     // SCAN never returns a cursor beyond the last position, so such a cursor ends the scan.
     let is_known = cursor >> (hash::BITS - LEFT_OUT_BITS) == 0;
     let items = is_known.then(|| reader.store.iter_from(cursor << LEFT_OUT_BITS));
@@ -218,8 +218,10 @@ pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
             break;
         }
         last = Some(cursor);
-        steps += steps_to_show(item.key()).min(SCAN_STEPS_MAX);
-        if is_live(item) && reader.shows(item.key()) && options.wants(item, &mut steps) {
+        if is_live(item)
+            && reader.shows_counting(item.key(), &mut steps)
+            && options.wants(item, &mut steps)
+        {
             found.push(&item);
             found.extend(options.with_types.then(|| item.value().type_name()).into_iter());
         }

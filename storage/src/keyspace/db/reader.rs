@@ -74,7 +74,12 @@ impl<'a> Reader<'a> {
     /// Returns whether a reply may name a key. Below level 11, a forwarded request may lack its
     /// user's permissions.
     pub(crate) fn shows(&self, key: &[u8]) -> bool {
-        self.restricted_user().is_none_or(|user| user.may_see(key))
+        self.shows_counting(key, &mut 0)
+    }
+
+    /// As [`Reader::shows`], and adds its glob steps to `steps`.
+    pub(crate) fn shows_counting(&self, key: &[u8], steps: &mut u64) -> bool {
+        self.restricted_user().is_none_or(|user| user.may_see_counting(key, steps))
     }
 
     /// Returns a function that gives the most glob steps of [`Reader::shows`] for a key.

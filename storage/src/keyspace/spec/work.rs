@@ -27,15 +27,22 @@ pub(crate) fn edit(elements: usize, reach: usize) -> usize {
     elements.max(reach / BYTES_PER_ELEMENT)
 }
 
-/// Counts the work of an intersection, which looks up the members of its smallest key in all keys.
+/// Counts the work of an intersection. It looks up each member of the key with the fewest members
+/// in all keys.
 pub(crate) fn of_intersection(reader: &Reader<'_>, keys: &[&[u8]]) -> Option<usize> {
-    let sizes = keys.iter().map(|key| collection_size(reader, key));
-    sizes.min()??.checked_mul(keys.len())
+    let smallest = keys.iter().min_by_key(|key| reader.elements(key).unwrap_or(0))?;
+    collection_size(reader, smallest)?.checked_mul(keys.len())
 }
 
-/// Counts the work of a difference, which looks up the members of its first key in all keys.
+/// Counts the work of a difference. It looks up each member of the first key in all keys, or else
+/// the members of a key that has no more than the first.
 pub(crate) fn of_difference(reader: &Reader<'_>, keys: &[&[u8]]) -> Option<usize> {
-    collection_size(reader, keys.first()?)?.checked_mul(keys.len())
+    let (first, others) = keys.split_first()?;
+    let (work, members) = (collection_size(reader, first)?, reader.elements(first));
+    let mut smaller = others.iter().filter(|key| reader.elements(key) <= members);
+    smaller.try_fold(work.checked_mul(keys.len())?, |work, key| {
+        work.checked_add(collection_size(reader, key)?)
+    })
 }
 
 /// Returns the keys that follow their number, as in SINTERCARD.

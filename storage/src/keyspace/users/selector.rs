@@ -208,8 +208,17 @@ pub(super) fn as_prefix(pattern: &[u8]) -> Option<&[u8]> {
 /// Matches a key or channel. A match that exhausts its step budget grants nothing.
 #[must_use]
 pub fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    matches_counting(pattern, name, &mut 0)
+}
+
+/// As [`matches()`], and adds its glob steps to `steps`.
+pub(super) fn matches_counting(pattern: &[u8], name: &[u8], steps: &mut u64) -> bool {
+    *steps += 1;
     if let Some(prefix) = as_prefix(pattern) {
         return name.starts_with(prefix);
     }
-    glob::matches(pattern, name, &mut glob::STEPS_MAX.clone())
+    let mut left = glob::STEPS_MAX;
+    let is_match = glob::matches(pattern, name, &mut left);
+    *steps += glob::STEPS_MAX - left;
+    is_match
 }

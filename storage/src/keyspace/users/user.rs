@@ -2,7 +2,7 @@
 
 use super::password::Hash;
 use super::rule::{Rule, RuleError, Rules};
-use super::selector::{Redundant, Selector, as_prefix, matches};
+use super::selector::{Redundant, Selector, as_prefix, matches_counting};
 
 const PASSWORDS_MAX: usize = 256;
 const SELECTORS_MAX: usize = 256;
@@ -120,7 +120,12 @@ impl User {
     /// key.
     #[must_use]
     pub fn may_see(&self, key: &[u8]) -> bool {
-        self.readable_patterns().any(|pattern| matches(pattern, key))
+        self.may_see_counting(key, &mut 0)
+    }
+
+    /// As [`User::may_see`], and adds its glob steps to `steps`.
+    pub(crate) fn may_see_counting(&self, key: &[u8], steps: &mut u64) -> bool {
+        self.readable_patterns().any(|pattern| matches_counting(pattern, key, steps))
     }
 
     /// Returns the most glob steps that [`User::may_see`] takes: for each key, and for each of its

@@ -20,7 +20,6 @@ use crate::keyspace::spec::demand::{self, Demand};
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::{Begin, Find, KeySpec};
-use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::zset::Zset;
 use format::{coordinates, distance_text};
 use search::GeoSyntax::{Search, SearchStore};
@@ -48,8 +47,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
     Spec::read_key(381, "georadius_ro", -6, |reader, args| show(reader, args, RADIUS_RO))
         .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, RADIUS_RO)))
         .since("3.2.10")
-        .work(WHOLE)
-        .counted_by(|reader, args| search::work(reader, args, RADIUS_RO)),
+        .searches(|reader, args| search::work(reader, args, RADIUS_RO)),
     Spec::write_key(382, "georadiusbymember", -5, |it, args| query_or_store(it, args, MEMBER))
         .stores_result()
         .key_flags(&["RO access"])
@@ -61,13 +59,11 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
     Spec::read_key(383, "georadiusbymember_ro", -5, |reader, args| show(reader, args, MEMBER_RO))
         .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, MEMBER_RO)))
         .since("3.2.10")
-        .work(WHOLE)
-        .counted_by(|reader, args| search::work(reader, args, MEMBER_RO)),
+        .searches(|reader, args| search::work(reader, args, MEMBER_RO)),
     Spec::read_key(384, "geosearch", -7, |reader, args| show(reader, args, Search))
         .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, Search)))
         .since("6.2.0")
-        .work(WHOLE)
-        .counted_by(|reader, args| search::work(reader, args, Search)),
+        .searches(|reader, args| search::work(reader, args, Search)),
     Spec::write(385, "geosearchstore", -8, |it, args| query_or_store(it, args, SearchStore))
         .limited_if(|_| true)
         .stores_result()

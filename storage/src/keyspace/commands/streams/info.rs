@@ -9,10 +9,12 @@ use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{NO_SUCH_KEY, Reply};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::args::at;
+use crate::keyspace::spec::args::upper;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::container;
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::group::{Consumer, Delivery, Group, NEVER_ACTIVE};
@@ -43,6 +45,8 @@ pub(super) const XINFO: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
 
 /// The default COUNT of FULL, for entries and for each list of pending entries.
 const COUNT: usize = 10;
+/// The working memory of the description of a group or a consumer.
+const DESCRIBED: usize = 18 * PART;
 
 pub(super) fn xinfo(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let spec = container::subcommand("xinfo", XINFO, args.from(0))?;
@@ -98,18 +102,25 @@ fn full_count(args: &[&[u8]]) -> Result<usize, Reply> {
     }
 }
 
-/// Returns the parts of the reply, except for FULL, whose estimate rests on a sample.
+/// Returns the most parts that the reply has, or `None` for FULL, which may list the whole stream.
 pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    const PARTS_EACH: usize = DESCRIBED / PART;
     let stream = reader.kind::<Stream>(args.get(1)?).ok()??;
-    let last = || stream.iter_back(stream.places(Id::MIN, Id::MAX)).next();
-    let parts = cost(reader, args).filter(|_| full_count(args).is_err())? / PART;
-    Some(parts + last().map_or(0, |entry| entry.texts().count()))
+    match upper(at(args, 0), &mut [0; 16]) {
+        b"CONSUMERS" => Some(stream.group(args.get(2)?)?.consumers_len() * PARTS_EACH),
+        b"GROUPS" => Some(stream.groups().len() * PARTS_EACH),
+        _ if args.len() > 2 => None,
+        _ => {
+            let all = 0..stream.len();
+            let ends = [stream.iter(all.clone()).next(), stream.iter_back(all).next()];
+            // A field takes at least one byte of its entry, for its name and its value.
+            Some(ends.iter().flatten().map(|entry| 2 * entry.stored_bytes()).sum())
+        }
+    }
 }
 
 /// Estimates the working memory of XINFO.
 pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    /// The description of a group or a consumer.
-    const DESCRIBED: usize = 18 * PART;
     let stream = reader.kind::<Stream>(args.get(1)?).ok()??;
     if at(args, 0).eq_ignore_ascii_case(b"consumers") {
         return Some(stream.group(args.get(2)?)?.consumers_len() * DESCRIBED);

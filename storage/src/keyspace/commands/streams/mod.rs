@@ -145,6 +145,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .exact_keys(read::key_positions)
         .blocks_on(BlocksOn::Streams)
         .work(read::read_work)
+        .counted_by(read::unread_work)
         .since("5.0.0"),
     Spec::write(325, "xreadgroup", -7, xreadgroup)
         .on_queue(QueueRole::Consumes)

@@ -9,6 +9,8 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer, parse_i64};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, upper};
+use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
+use crate::keyspace::values::content::Content;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::{self, Id};
 
@@ -207,6 +209,17 @@ fn cost_of(sources: &[Source<'_, '_>], count: usize) -> usize {
     costs.fold(0, usize::saturating_add)
 }
 
+/// Counts the entries after the IDs of XREAD. In a stream of long entries, each counts several
+/// times.
+pub(super) fn unread_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let call = ReadArgs::parse(args, false, is_v4(reader.cluster)).ok()?;
+    let work = |(_, stream, start): Source<'_, '_>| {
+        let weight = stream.footprint() / stream.len().max(1) / BYTES_PER_ELEMENT;
+        stream.places(start, Id::MAX).len() * weight.max(1)
+    };
+    Some(sources(reader, &call).ok()?.into_iter().map(work).sum())
+}
+
 /// Estimates the working memory of XREAD.
 pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let call = ReadArgs::parse(args, false, is_v4(reader.cluster)).ok()?;
@@ -227,7 +240,7 @@ pub(super) fn xread(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply
     for (key, stream, start) in wanted {
         let places = stream.places(start, Id::MAX);
         if !places.is_empty() {
-            // Each list may copy a few KiB beyond its estimate, so only the first one is encoded.
+            // `Elements` may copy a few KiB beyond the estimate, so only one stream is encoded.
             let protocol = reader.protocol.filter(|_| found.is_empty());
             let entries =
                 Elements::of(&Reader { protocol, ..*reader }, stream.iter(places).take(call.count));

@@ -282,8 +282,8 @@ impl Spec {
         self
     }
 
-    /// Declares a search that visits its whole key unless it finds its matches sooner. `length`
-    /// returns the work of a search that ends soon, which any change of the key may invalidate.
+    /// Declares a search that may visit its whole keys, but often ends much sooner. `length`
+    /// returns the work of a search that ends soon, which any change of the keys may invalidate.
     pub(crate) const fn searches(mut self, length: ElementCount) -> Self {
         self.cost.search_length = Some(length);
         self.work(WHOLE)

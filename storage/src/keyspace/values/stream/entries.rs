@@ -296,6 +296,11 @@ impl<'a> Entry<'a> {
         })
     }
 
+    /// Returns the size in memory, in O(1). It depends on the layout, so it must not show.
+    pub(crate) fn stored_bytes(&self) -> usize {
+        self.piece.as_bytes().len()
+    }
+
     /// Returns the size of the canonical form.
     pub(crate) fn canonical_bytes(&self) -> usize {
         self.texts().canonical_entry_bytes()
