@@ -16,6 +16,7 @@ use super::host::Caller;
 use crate::check::violation;
 use crate::mechanisms::Case;
 use crate::plan::SECOND;
+use crate::proxy::FIRST_STREAM;
 use crate::workers::queues::elements_in;
 use crate::world::{ServerEvent, World};
 
@@ -90,7 +91,10 @@ impl World {
         let can_retry = !is_write || committed >= self.plan.log_start().index;
         // A batch that follows another on its connection may fail at that predecessor's deadline.
         // A proxy's request has an ID already, and is unknown as soon as the proxy has fenced it.
-        let is_protected = can_retry && !follows && dedup_id.is_none();
+        // In a merged batch that ID belongs to its command, and not to the batch.
+        let is_proxied = request.clients_mut().iter().any(|caller| caller.id.0 >= FIRST_STREAM);
+        let has_id = dedup_id.is_some() || is_write && is_proxied;
+        let is_protected = can_retry && !follows && !has_id;
         let deadline = forwarding.ticks + DEADLINE / self.plan.tick;
         let protected_until = if is_protected { deadline } else { 0 };
         let routed = Routed { protected_until, arrived_at: self.now, committed };

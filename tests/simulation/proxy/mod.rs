@@ -33,7 +33,7 @@ use client::Client;
 use link::{Wire, read_some, write_all};
 
 /// The client number of the first stream. All other clients have lower ones.
-const FIRST_STREAM: usize = 1_000_000;
+pub(crate) const FIRST_STREAM: usize = 1_000_000;
 const PROXIES: usize = 2;
 const CLIENTS_PER_PROXY: usize = 3;
 /// It outlasts the faults of a run, so no conversation may time out.
