@@ -1,7 +1,5 @@
 //! Edits of numbers, booleans and strings.
 
-use triomphe::Arc;
-
 use super::editor::{EditCall, Editor, Results};
 use super::errors::{ROOT, wrong_type};
 use crate::keyspace::db::writer::Writer;
@@ -106,11 +104,13 @@ pub(super) fn strappend(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Repl
     let is_string = |value: &Json| value.as_str().is_some();
     let results = editor.each(writer, call, is_string, |_, value| {
         let Json::Str(text) = value else { return Ok(None) };
-        let text = Arc::make_mut(text);
-        if text.capacity() - text.len() < suffix.len() {
-            // The memory limit counts an eighth more than the length.
-            text.reserve_exact(suffix.len() + text.len() / 8);
-        }
+        // The memory limit counts an eighth more than the length.
+        let spare = text.capacity() - text.len();
+        text.reserve_exact(if spare < suffix.len() {
+            suffix.len() + text.len() / 8
+        } else {
+            spare
+        });
         text.push_str(suffix);
         Ok(Some(text.len()))
     })?;

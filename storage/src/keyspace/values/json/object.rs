@@ -3,6 +3,8 @@
 //! A small object is searched member by member. A larger one has an index from the hash of a name
 //! to the member's serial number, which, unlike its position, survives the removal of others.
 
+use arrayvec::ArrayVec;
+use lean_string::LeanStr;
 use triomphe::Arc;
 
 use super::tree::{self, Entry, Tree};
@@ -29,7 +31,7 @@ struct Members {
 #[derive(Clone, Debug)]
 struct Member {
     serial: u64,
-    name: Arc<str>,
+    name: LeanStr,
     value: Json,
 }
 
@@ -51,9 +53,9 @@ impl Entry for Member {
     fn relocate(&mut self, relocation: &mut Relocation) {
         let name_bytes = footprint::json_name(self.name.len());
         if relocation.enter(name_bytes) {
-            if self.name.is_unique() {
+            if self.name.is_heap_allocated() {
                 relocation.charge(self.name.len());
-                self.name = Arc::from(&*self.name);
+                self.name = self.name.as_str().into();
             }
             relocation.pass(name_bytes);
         }
@@ -179,6 +181,30 @@ impl Object {
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+/// A repeated name keeps its first position and its last value, as with [`Object::insert`].
+impl FromIterator<(LeanStr, Json)> for Object {
+    fn from_iter<I: IntoIterator<Item = (LeanStr, Json)>>(members: I) -> Self {
+        // Most objects are small. Collecting them on the stack gives their tree one allocation.
+        const FEW: usize = UNINDEXED_MAX / 2;
+        let (mut members, mut first) = (members.into_iter().fuse(), ArrayVec::<Member, FEW>::new());
+        while !first.is_full()
+            && let Some((name, value)) = members.next()
+        {
+            match first.iter_mut().find(|member| member.name == name) {
+                Some(member) => member.value = value,
+                None => first.push(Member { serial: first.len() as u64, name, value }),
+            }
+        }
+        let mut object =
+            Self(Arc::new(Members { ordered: first.drain(..).collect(), index: None }));
+        for (name, value) in members {
+            object.insert(&name, value);
+        }
+        object.shrink();
+        object
     }
 }
 

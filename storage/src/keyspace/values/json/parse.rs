@@ -3,8 +3,10 @@
 use std::cell::Cell;
 use std::fmt;
 
+use lean_string::LeanStr;
 use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Deserializer;
+use serde_json::de::Read;
 
 use super::array::Array;
 use super::error::JsonError;
@@ -24,8 +26,12 @@ pub(crate) fn parse_within(text: &[u8], bytes_max: usize) -> Result<Json, JsonEr
     let bytes_max = bytes_max.min(DOCUMENT_BYTES_MAX);
     let used = Cell::new(0);
     let builder = Builder { used: &used, bytes_max };
-    let mut input = Deserializer::from_slice(text);
-    let parsed = builder.deserialize(&mut input).and_then(|value| input.end().map(|()| value));
+    // One check of the whole text is much faster than the parser's check of each string. Only the
+    // parser can tell which error comes first.
+    let parsed = match str::from_utf8(text) {
+        Ok(text) => builder.whole(Deserializer::from_str(text)),
+        Err(_) => builder.whole(Deserializer::from_slice(text)),
+    };
     let parsed = parsed.or_else(|error| {
         let message = error.to_string();
         if !message.starts_with("recursion limit exceeded") {
@@ -69,6 +75,10 @@ impl Builder<'_> {
 
     fn scalar<E: de::Error>(self, value: Json) -> Result<Json, E> {
         self.count(value.footprint()).map(|()| value)
+    }
+
+    fn whole<'de>(self, mut input: Deserializer<impl Read<'de>>) -> serde_json::Result<Json> {
+        self.deserialize(&mut input).and_then(|value| input.end().map(|()| value))
     }
 
     /// Parses a non-empty array or object child by child. `serde_json` stops at 127 levels, so this
@@ -147,12 +157,11 @@ impl<'de> Visitor<'de> for Builder<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Json, A::Error> {
         self.count(JSON_VALUE + JSON_CONTAINER)?;
-        let mut object = Object::default();
-        while let Some(name) = members.next_key::<String>()? {
+        let mut next = || {
+            let Some(name) = members.next_key::<LeanStr>()? else { return Ok(None) };
             self.count(footprint::json_name(name.len()))?;
-            object.insert(&name, members.next_value_seed(self)?);
-        }
-        object.shrink();
-        Ok(object.into())
+            Ok(Some((name, members.next_value_seed(self)?)))
+        };
+        std::iter::from_fn(|| next().transpose()).collect::<Result<_, _>>().map(Json::Object)
     }
 }

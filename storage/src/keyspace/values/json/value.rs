@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
-use triomphe::Arc;
+use lean_string::LeanString;
 
 use super::array::Array;
 use super::object::Object;
-use super::tree::{self, Entry};
+use super::tree::Entry;
 use crate::keyspace::values::footprint::{self, JSON_VALUE};
 use crate::keyspace::values::relocation::{self, Relocation};
 
@@ -21,10 +21,14 @@ pub(crate) enum Json {
     Uint(u64),
     /// Always finite.
     Float(f64),
-    Str(Arc<String>),
+    /// A string of up to 16 bytes needs no allocation. A clone shares a longer one.
+    Str(LeanString),
     Array(Array),
     Object(Object),
 }
+
+// The footprints assume this size.
+const _: () = assert!(size_of::<Json>() == 16);
 
 impl Json {
     /// Returns a float, if it is finite.
@@ -145,7 +149,9 @@ impl Json {
     /// Returns whether two values are the same allocation or equal scalars, in O(1).
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Str(one), Self::Str(other)) => Arc::ptr_eq(one, other),
+            (Self::Str(one), Self::Str(other)) if one.is_heap_allocated() => {
+                std::ptr::eq(one.as_str(), other.as_str())
+            }
             (Self::Array(one), Self::Array(other)) => one.is_same(other),
             (Self::Object(one), Self::Object(other)) => one.is_same(other),
             _ => self == other,
@@ -165,10 +171,11 @@ impl Entry for Json {
         match self {
             Self::Str(text) => {
                 let footprint = footprint::json_string(text.len());
-                if let Some(text) = tree::enter(text, footprint, relocation) {
-                    if text.len() <= relocation::BYTES_MAX {
+                if relocation.enter(footprint) {
+                    // Its container is not shared, but the string itself may be, and is copied too.
+                    if text.is_heap_allocated() && text.len() <= relocation::BYTES_MAX {
                         relocation.charge(text.len());
-                        *text = text.as_str().to_owned();
+                        *text = text.as_str().into();
                     }
                     relocation.pass(footprint);
                 }
@@ -188,13 +195,13 @@ impl From<u64> for Json {
 
 impl From<String> for Json {
     fn from(text: String) -> Self {
-        Self::Str(Arc::new(text))
+        text.as_str().into()
     }
 }
 
 impl From<&str> for Json {
     fn from(text: &str) -> Self {
-        text.to_owned().into()
+        Self::Str(text.into())
     }
 }
 
