@@ -284,10 +284,11 @@ impl SessionCalls for DirectCalls {
             let client = shared.clients.register(peer, local);
             client.info().is_direct = true;
             let _registration = Registration { shared, client: &client };
-            let run = async {
+            // Pinned here, or this large future would be stored and copied twice.
+            let run = pin!(async {
                 direct::run(shared, &client, request).await;
                 Ok(())
-            };
+            });
             let _ = client.run_until_killed(run).await;
         })
     }

@@ -160,7 +160,8 @@ async fn text(
     budget: &Budget,
 ) -> Result<Bytes, Failure> {
     body::offload_if_large(value.len(), budget, move || {
-        body::text(&Item { key: &key, value: Some(&value), version, ttl_ms }).map(Bytes::from)
+        let item = Item { key: &key, value: Some(&value), version, ttl_ms };
+        body::text_around(&item, key.len() + value.len()).map(Bytes::from)
     })
     .await
 }

@@ -370,7 +370,16 @@ impl Serialize for Deleted<'_> {
 }
 
 pub(crate) fn text(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
-    serde_json::to_vec(value).map_err(|_| Failure::Internal("cannot encode the response as JSON"))
+    text_around(value, 0)
+}
+
+/// Encodes a value that holds a string of `string_bytes`. Without that capacity, the closing quote
+/// of a long string would make the buffer grow, which copies the string again.
+pub(crate) fn text_around(value: &impl Serialize, string_bytes: usize) -> Result<Vec<u8>, Failure> {
+    const REST_BYTES: usize = 128;
+    let mut text = Vec::with_capacity(string_bytes + REST_BYTES);
+    let written = serde_json::to_writer(&mut text, value);
+    written.map(|()| text).map_err(|_| Failure::Internal("cannot encode the response as JSON"))
 }
 
 /// Returns a response of any length, within the budget.

@@ -78,7 +78,7 @@ pub(crate) fn bytes_entry<M: SerializeMap>(
     names: [&str; 2],
     bytes: &[u8],
 ) -> Result<(), M::Error> {
-    match std::str::from_utf8(bytes) {
+    match simdutf8::basic::from_utf8(bytes) {
         Ok(text) => map.serialize_entry(names[0], text),
         // Serde writes format arguments as a string, without an intermediate buffer.
         Err(_) => {

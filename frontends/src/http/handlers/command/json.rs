@@ -58,7 +58,7 @@ fn is_object(pairs: &[(Reply, Reply)]) -> bool {
 }
 
 fn string<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    if let Ok(text) = str::from_utf8(bytes) {
+    if let Ok(text) = simdutf8::basic::from_utf8(bytes) {
         return serializer.serialize_str(text);
     }
     let mut map = serializer.serialize_map(Some(1))?;

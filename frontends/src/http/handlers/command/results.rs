@@ -55,7 +55,7 @@ pub(in crate::http) trait Dialect: Send + 'static {
     fn error_entry(&self, failure: &Failure) -> Vec<u8>;
 }
 
-/// The response so far.
+/// The response so far. It is boxed, because it moves through several futures for each outcome.
 pub(super) struct Results<D> {
     dialect: D,
     uri: Uri,
@@ -81,10 +81,10 @@ impl<D: Dialect> Results<D> {
         uri: Uri,
         is_pipeline: bool,
         has_effect: Vec<bool>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Box<Self>, Failure> {
         let held = app.budget.take(has_effect.len() * ENTRY_BYTES)?;
         let text = Text { app, bytes: Vec::new(), allowed_bytes: STEP_BYTES, held, refusal: None };
-        Ok(Self {
+        Ok(Box::new(Self {
             dialect,
             uri,
             is_pipeline,
@@ -95,7 +95,7 @@ impl<D: Dialect> Results<D> {
             failure: None,
             text,
             capacity: Arc::default(),
-        })
+        }))
     }
 
     /// Returns the bytes left for further replies. The value is updated as the response grows.
@@ -112,13 +112,19 @@ impl<D: Dialect> Results<D> {
     }
 
     /// Takes the outcomes of the next commands.
-    pub(super) async fn add(mut self, outcomes: Vec<CommandOutcome>) -> Result<Self, Failure> {
+    pub(super) async fn add(
+        mut self: Box<Self>,
+        outcomes: Vec<CommandOutcome>,
+    ) -> Result<Box<Self>, Failure> {
         let outcomes = self.dialect.arrange(outcomes);
         self.encode(outcomes).await
     }
 
     /// Encodes the next entries, on a worker thread if they are large.
-    async fn encode(mut self, outcomes: Vec<CommandOutcome>) -> Result<Self, Failure> {
+    async fn encode(
+        mut self: Box<Self>,
+        outcomes: Vec<CommandOutcome>,
+    ) -> Result<Box<Self>, Failure> {
         let replies = outcomes.iter().map(|outcome| match outcome {
             CommandOutcome::Reply(reply) => reply,
             _ => &Reply::Null,
@@ -135,13 +141,13 @@ impl<D: Dialect> Results<D> {
     }
 
     /// Completes the response. A command without an outcome may have run.
-    pub(super) async fn into_response(mut self) -> Result<Response, Failure> {
+    pub(super) async fn into_response(mut self: Box<Self>) -> Result<Response, Failure> {
         // A dialect may have entries although the dispatcher had no command.
         self = self.add(Vec::new()).await?;
         let missing = self.count..self.has_effect.len();
         let unknown = missing.map(|_| CommandOutcome::Halted(Halt::Store(Error::Unknown)));
         let Self { is_pipeline, count, failure, mut text, .. } =
-            self.encode(unknown.collect()).await?;
+            *self.encode(unknown.collect()).await?;
         if let Some(failure) = failure {
             return Err(failure);
         }
@@ -264,6 +270,8 @@ impl io::Write for Text {
             self.refusal = Some(failure);
             return Err(io::ErrorKind::OutOfMemory.into());
         }
+        // The spare capacity keeps the quote after a long string from copying that string again.
+        self.bytes.reserve(bytes.len() + ENTRY_BYTES);
         self.bytes.extend_from_slice(bytes);
         Ok(bytes.len())
     }
