@@ -29,6 +29,8 @@ use super::item::{Item, Written};
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::hash;
 use crate::keyspace::values::collection::{Collection, Kind};
+use crate::keyspace::values::sequence;
+use crate::keyspace::values::value::Value;
 use crate::types::Index;
 
 /// The children of an inner node: four bits of the position.
@@ -53,7 +55,7 @@ pub(crate) struct Store {
     len: usize,
     /// The sum of [`Item::footprint`] over all items, plus the footprint of `cache`.
     footprint: usize,
-    /// An upper estimate of the bytes that copy-on-write has duplicated since the last fork.
+    /// An estimate of the bytes that copy-on-write has duplicated since the last fork.
     pub(super) rewritten_bytes: usize,
     /// Present if keys of this store may be evicted.
     pub(crate) cache: Option<Box<CacheIndex>>,
@@ -141,17 +143,27 @@ impl Store {
     pub(super) fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Item) -> R) -> Option<R> {
         let item = self.get_mut(key)?;
         let before = KeyState::of(item);
+        let allocated = sequence::allocated_bytes();
         let result = change(item);
         let (after, position) = (KeyState::of(item), item.position);
-        self.count_change(before.footprint, after.footprint);
+        let written = match item.value() {
+            Value::Str(_) | Value::Collection(Collection::Document(_)) => after.footprint,
+            Value::Collection(_) => sequence::allocated_bytes().wrapping_sub(allocated),
+        };
+        self.count_edit(before.footprint, after.footprint, written.min(after.footprint));
         self.update_cache(position, key, [before, after]);
         Some(result)
     }
 
     /// Counts a change of one item, given its footprints.
     fn count_change(&mut self, before: usize, after: usize) {
+        self.count_edit(before, after, after);
+    }
+
+    /// As [`Store::count_change`], for a change that has written only some bytes of the item.
+    fn count_edit(&mut self, before: usize, after: usize, written: usize) {
         self.footprint = self.footprint + after - before;
-        self.rewritten_bytes = self.rewritten_bytes.saturating_add(after.max(PATH_BYTES));
+        self.rewritten_bytes = self.rewritten_bytes.saturating_add(written.max(PATH_BYTES));
     }
 
     fn get_mut(&mut self, key: &[u8]) -> Option<&mut Item> {

@@ -1,5 +1,6 @@
 //! B-tree leaf: entries packed into one buffer as `(length varint | bytes)*`.
 
+use std::cell::Cell;
 use std::ops::Range;
 
 use triomphe::Arc;
@@ -9,10 +10,27 @@ use crate::keyspace::values::relocation::{self, Relocation};
 
 /// A larger leaf is split, unless it holds a single entry.
 pub(super) const BYTES_MAX: usize = 1024;
+/// The approximate bytes of inner nodes that are copied with one leaf of a large, shared sequence.
+const PATH_BYTES: usize = 4 << 10;
 /// A full buffer grows by at least this many bytes.
 const BYTES_MORE: usize = 32;
 /// The mark is placed this many entries before a removed entry.
 const MARKED_BEFORE: usize = 16;
+
+thread_local! {
+    /// See [`allocated_bytes`].
+    static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Returns the bytes that this thread has allocated for leaves and their paths, as a wrapping
+/// counter. Its difference across an edit tells how much of a shared sequence the edit has copied.
+pub(crate) fn allocated_bytes() -> usize {
+    ALLOCATED_BYTES.get()
+}
+
+fn count_allocation(bytes: usize) {
+    ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_add(bytes));
+}
 
 /// Consecutive entries of a sequence, packed. A clone shares the buffer.
 #[derive(Clone, Debug, Default)]
@@ -133,6 +151,7 @@ impl Leaf {
         }
         if let Some(mut kept) = kept {
             kept.shrink_to_fit();
+            count_allocation(kept.len() + PATH_BYTES);
             self.bytes = Arc::new(kept);
             self.count -= removed;
             self.mark = Mark::default();
@@ -160,6 +179,7 @@ impl Leaf {
             0
         });
         rest.extend_from_slice(&self.bytes[start..]);
+        count_allocation(rest.capacity());
         let kept = index as u32;
         let rest = Self { bytes: Arc::new(rest), count: self.count - kept, mark: Mark::default() };
         self.splice(start..self.bytes.len(), None);
@@ -210,6 +230,7 @@ impl Leaf {
             let capacity = self.bytes.capacity().min(BYTES_MAX).max(self.bytes.len() + more);
             let mut copy = Vec::with_capacity(capacity);
             copy.extend_from_slice(&self.bytes);
+            count_allocation(capacity + PATH_BYTES);
             self.bytes = Arc::new(copy);
         }
         let bytes = Arc::get_mut(&mut self.bytes).expect("bytes that were made unique");
@@ -217,6 +238,7 @@ impl Leaf {
             // Doubling the capacity would waste memory in many small leaves.
             let step = BYTES_MORE.max(bytes.len() / 4).min(BYTES_MAX.saturating_sub(bytes.len()));
             bytes.reserve_exact(more.max(step));
+            count_allocation(more.max(step));
         }
         bytes
     }
