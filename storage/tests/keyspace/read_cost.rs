@@ -1,7 +1,8 @@
-//! The costs of reads: which ones need a worker thread, and how much their replies copy.
+//! The costs of commands: which ones need a worker thread, and how much their replies copy.
 
 use raftkv_storage::keyspace::command::EntryHeader;
 use raftkv_storage::keyspace::resp::Protocol;
+use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{Cost, FeatureLevel, Reply};
 use raftkv_test_support::keyspace::Db;
 
@@ -33,7 +34,9 @@ fn keys_and_lcs_need_a_worker_only_if_they_may_be_slow() {
 fn reads_of_a_small_part_of_a_large_key_need_no_worker() {
     let mut db = Db::upgraded();
     for at in 0..=ELEMENTS_MAX {
-        for line in ["SADD s #", "ZADD z 1 #", "XADD x * f #", "GEOADD g 10.# 10 #"] {
+        for line in
+            ["SADD s #", "SADD apart a#", "ZADD z 1 #", "XADD x * f #", "GEOADD g 10.# 10 #"]
+        {
             db.run(&line.replace('#', &at.to_string()));
         }
     }
@@ -49,16 +52,63 @@ fn reads_of_a_small_part_of_a_large_key_need_no_worker() {
         ("ZINTER 2 z few", "ZINTER 2 z s"),
         ("ZINTERCARD 2 z missing", "ZINTERCARD 2 z s"),
         ("ZDIFF 2 few z", "ZDIFF 2 z few"),
-        ("XINFO GROUPS x; XINFO STREAM x; XINFO CONSUMERS x g", "XINFO STREAM x FULL"),
+        ("XINFO GROUPS x; XINFO STREAM x; XINFO CONSUMERS x g", "XINFO STREAM x FULL COUNT 0"),
         ("BITCOUNT b -100 -1", "BITCOUNT b 8000000 -1 BIT"),
-        ("GEORADIUS_RO g 10.5 10 100 m", "GEOSEARCH g FROMMEMBER 1 BYRADIUS 900 km COUNT 1 ANY"),
+        ("GEORADIUS_RO g 10.5 10 100 m", "GEOSEARCH g FROMMEMBER 1 BYRADIUS 900 km COUNT 1"),
+        // The second area holds no member, but its cells hold all of them.
+        ("GEORADIUS_RO g 10 10 900 km COUNT 1 ANY", "GEORADIUS_RO g 10 18.5 900 km COUNT 1 ANY"),
         ("XREAD STREAMS x x $ +", "XREAD STREAMS x x $ 0"),
         ("SINTERCARD 2 few wide", "SINTERCARD 2 three wide"),
         ("SDIFF few wide", "SDIFF three wide"),
         ("ZDIFF 2 some few", &format!("ZDIFF 21 some{}", " few".repeat(20))),
         ("BITPOS b 1 0 99", "BITPOS b 1 0"),
+        ("SINTERCARD 2 s s LIMIT 5", "SINTERCARD 2 s s LIMIT 2000"),
+        ("ZINTERCARD 2 z s LIMIT 5", "ZINTERCARD 2 z apart LIMIT 1"),
+        ("SINTERCARD 2 apart apart LIMIT 1", "SINTERCARD 2 s apart LIMIT 1"),
+        ("SORT_RO z BY nosort LIMIT 0 5 GET #", "SORT_RO z LIMIT 0 5"),
+        ("SORT s BY nosort LIMIT 1990 -1", "SORT z BY nosort"),
+        ("XINFO STREAM x FULL", "XINFO STREAM x FULL COUNT 0"),
     ] {
         assert!(!is_heavy(&db, light) && is_heavy(&db, heavy), "{light}, {heavy}");
+    }
+}
+
+#[test]
+fn writes_that_copy_or_deliver_little_of_a_large_key_need_no_worker() {
+    let mut db = Db::upgraded();
+    for at in 0..=ELEMENTS_MAX {
+        for line in ["SADD s #", "RPUSH l #", "XADD x * f #", "GEOADD g 10.# 10 #"] {
+            db.run(&line.replace('#', &at.to_string()));
+        }
+    }
+    db.script("XGROUP CREATE x behind 0 -> OK\nXGROUP CREATE x g 0 -> OK");
+    db.run("XREADGROUP GROUP g busy STREAMS x >");
+    db.now += 1_000;
+    db.run("XADD x * f new");
+    let mut applies_on_loop = |lines| {
+        let payload = batch(lines).into_parts(EntryHeader::new(db.now, 0)).1.unwrap();
+        db.index += 1;
+        db.keyspace.apply_if_light(db.index, &payload, false, ELEMENTS_MAX).is_some()
+    };
+    for (light, heavy) in [
+        ("ZRANGESTORE d g 0 4", "ZRANGESTORE d g 0 -1"),
+        ("GEORADIUS g 10.5 10 100 m STORE d", "GEORADIUS g 10.5 10 900 km STORE d"),
+        (
+            "GEOSEARCHSTORE d g FROMMEMBER 5 BYBOX 9 9 m",
+            "GEOSEARCHSTORE d g FROMMEMBER 5 BYBOX 900 900 km",
+        ),
+        // STORE sorts a set even with BY nosort.
+        ("SORT l BY nosort LIMIT 0 5 STORE d", "SORT s BY nosort LIMIT 0 5 STORE d"),
+        ("XREADGROUP GROUP g idle STREAMS x >", "XREADGROUP GROUP behind c STREAMS x >"),
+        ("XREADGROUP GROUP g idle STREAMS x 0", "XREADGROUP GROUP g busy STREAMS x 0"),
+        (
+            "XACK x g 0-1; XREADGROUP GROUP g c STREAMS x >",
+            "XREADGROUP GROUP g c CLAIM 1 STREAMS x >",
+        ),
+        ("XGROUP SETID x g $", "XGROUP SETID x g 0; XREADGROUP GROUP g c STREAMS x >"),
+        ("SET a 1; XPENDING x g IDLE 500 - + 10", "SET a 1; XPENDING x g IDLE 5000 - + 10"),
+    ] {
+        assert!(applies_on_loop(light) && !applies_on_loop(heavy), "{light}, {heavy}");
     }
 }
 
@@ -147,4 +197,20 @@ fn large_intersections_find_every_common_member() {
          ZINTERCARD 3 sa zb zc -> 20\nZINTERSTORE d 3 za zb zc -> 20",
     );
     assert_eq!(db.run("ZRANGEBYSCORE d 180 360"), r#"["m60" "m120"]"#);
+}
+
+#[test]
+fn fork_is_kept_unless_its_edits_copy_much_of_a_large_key() {
+    let mut db = Db::upgraded();
+    (0..400).for_each(|_| drop(db.run(&format!("RPUSH l x{}", " element".repeat(1_000)))));
+    assert!(db.keyspace.used_memory() > 4 << 20);
+    let is_kept_after = |lines: &str| {
+        let mut fork = Speculation::new(&db.keyspace);
+        let payload = batch(lines).into_parts(EntryHeader::new(db.now, 0)).1.unwrap();
+        fork.apply(db.index + 1, payload);
+        fork.suspend()
+    };
+    assert!(is_kept_after(&["RPUSH l job; LPOP l"; 200].join("; ")));
+    let scattered = Vec::from_iter((0..400).map(|at| format!("LSET l {} y", at * 1_000)));
+    assert!(!is_kept_after(&scattered.join("; ")) && !is_kept_after("LREM l 0 x"));
 }

@@ -21,6 +21,23 @@ pub(crate) const WHOLE: WorkEstimate = |_, elements| elements;
 /// This many bytes of a string count as one element.
 pub(crate) const BYTES_PER_ELEMENT: usize = 1 << 10;
 
+/// A search that stops at a limit is tried on this many elements, to see whether it ends soon.
+const PROBED: usize = 256;
+
+/// Refines the `work` of a search of `elements` elements that stops at a limit. `ends_within` runs
+/// it on a given number of them, and returns whether it has reached the limit.
+pub(crate) fn probed(
+    work: usize,
+    elements: usize,
+    ends_within: impl FnOnce(usize) -> bool,
+) -> usize {
+    // The probe runs on the event loop, and would add too much to a search that is short anyway.
+    const FACTOR: usize = 4;
+    let each = work / elements.max(1);
+    let is_worth_it = work > FACTOR * PROBED && elements > PROBED && each <= FACTOR;
+    if is_worth_it && ends_within(PROBED) { each * PROBED } else { work }
+}
+
 /// Estimates an edit of the first `reach` bytes of a string. A shared string is copied first, and a
 /// gap is filled with zeros.
 pub(crate) fn edit(elements: usize, reach: usize) -> usize {
@@ -32,6 +49,20 @@ pub(crate) fn edit(elements: usize, reach: usize) -> usize {
 pub(crate) fn of_intersection(reader: &Reader<'_>, keys: &[&[u8]]) -> Option<usize> {
     let smallest = keys.iter().min_by_key(|key| reader.elements(key).unwrap_or(0))?;
     collection_size(reader, smallest)?.checked_mul(keys.len())
+}
+
+/// Counts the work of SINTERCARD or ZINTERCARD. `found` counts the common members, up to `limit`,
+/// among a given number of members of the smallest key.
+pub(crate) fn of_limited_intersection(
+    reader: &Reader<'_>,
+    args: &[&[u8]],
+    limit: usize,
+    found: impl FnOnce(usize) -> usize,
+) -> Option<usize> {
+    let keys = numbered_keys(args)?;
+    let members = keys.iter().map(|key| reader.elements(key).unwrap_or(0)).min()?;
+    let ends_within = |visited| limit <= visited && found(visited) == limit;
+    Some(probed(of_intersection(reader, keys)?, members, ends_within))
 }
 
 /// Counts the work of a difference. It looks up each member of the first key in all keys, or else

@@ -41,6 +41,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
         .key_flags(&["RO access"])
         .more_keys(&[destination_after("STORE", 6), destination_after("STOREDIST", 6)])
         .exact_keys(|args| source_and_destinations(args, 5))
+        .searches(|reader, args| search::work(reader, args, RADIUS))
         .scratch(|reader, args| search::cost(reader, args, RADIUS))
         .reads_as(381, |args| source_and_destinations(args, 5).len() == 1)
         .since("3.2.0"),
@@ -53,6 +54,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
         .key_flags(&["RO access"])
         .more_keys(&[destination_after("STORE", 5), destination_after("STOREDIST", 5)])
         .exact_keys(|args| source_and_destinations(args, 4))
+        .searches(|reader, args| search::work(reader, args, MEMBER))
         .scratch(|reader, args| search::cost(reader, args, MEMBER))
         .reads_as(383, |args| source_and_destinations(args, 4).len() == 1)
         .since("3.2.0"),
@@ -69,6 +71,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
         .stores_result()
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
+        .searches(|reader, args| search::work(reader, args, SearchStore))
         .scratch(|reader, args| search::cost(reader, args, SearchStore))
         .since("6.2.0"),
 ]);

@@ -17,6 +17,7 @@ use crate::keyspace::primitives::geohash::{Point, point, unit};
 use crate::keyspace::primitives::number::integer;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
+use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, probed};
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::zset::Zset;
@@ -302,7 +303,7 @@ impl<'a> GeoQuery<'a> {
     fn found(&self) -> Vec<GeoMatch> {
         let Some((zset, area)) = self.zset.zip(self.area()) else { return Vec::new() };
         let enough = if self.is_any { self.count } else { usize::MAX };
-        let mut found = search(zset, &area, enough);
+        let mut found = search(zset, &area, enough, usize::MAX);
         let nearest = (self.count > 0 && !self.is_any).then_some(Order::NearestFirst);
         match self.order.or(nearest) {
             Some(Order::NearestFirst) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
@@ -333,8 +334,9 @@ fn length(text: &[u8], error: &'static str) -> Result<f64, Reply> {
     double::parse(text).ok_or(Reply::error(error))
 }
 
-/// Returns the members in an area, ordered by cell and then by score.
-fn search(zset: &Zset, area: &Area, enough: usize) -> Vec<GeoMatch> {
+/// Returns the members in an area, ordered by cell and then by score. It stops when it has found
+/// `enough`, or has tested `visits_left` members.
+fn search(zset: &Zset, area: &Area, enough: usize, mut visits_left: usize) -> Vec<GeoMatch> {
     let mut found = Vec::new();
     let mut sharer = Sharer::default();
     for cell in area.cells() {
@@ -342,9 +344,10 @@ fn search(zset: &Zset, area: &Area, enough: usize) -> Vec<GeoMatch> {
         let start = zset.count_below(|score| score < scores.start);
         let end = zset.count_below(|score| score < scores.end);
         for member in zset.iter(start..end.max(start).min(zset.len())) {
-            if found.len() >= enough {
+            if found.len() >= enough || visits_left == 0 {
                 return found;
             }
+            visits_left -= 1;
             let score = member.score();
             let point = Point::of_score(score);
             if let Some(distance) = area.distance(point) {
@@ -398,11 +401,18 @@ pub(super) fn read_cost(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) ->
     Some(request.read_cost(request.candidates()?))
 }
 
-/// Returns the members that a read visits. A polygon has an argument for each coordinate of its
+/// Returns the members that a search visits. A polygon has an argument for each coordinate of its
 /// vertices, and each member is tested against all of them.
 pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Option<usize> {
     const ARGUMENTS_PER_ELEMENT: usize = 16;
+    let (mut request, destination) = GeoQuery::parse(reader, args, form).ok()?;
     // With ANY it may visit all candidates, and find fewer than its COUNT.
-    let request = GeoQuery { is_any: false, ..GeoQuery::parse(reader, args, form).ok()?.0 };
-    request.candidates()?.checked_mul(1 + args.len() / ARGUMENTS_PER_ELEMENT)
+    let is_any = std::mem::take(&mut request.is_any);
+    let (zset, area, count) = (request.zset?, request.area()?, request.count);
+    let candidates = request.candidates()?;
+    // Storing a long member copies it.
+    let copy = destination.map_or(0, |_| zset.footprint() / zset.len().max(1) / BYTES_PER_ELEMENT);
+    let work = candidates.checked_mul(1 + copy + args.len() / ARGUMENTS_PER_ELEMENT)?;
+    let ends_within = |visited| is_any && search(zset, &area, count, visited).len() == count;
+    Some(probed(work, candidates, ends_within))
 }

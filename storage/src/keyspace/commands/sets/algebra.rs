@@ -23,13 +23,21 @@ fn distinct<'a>(sets: impl IntoIterator<Item = &'a Set>) -> Vec<&'a Set> {
 
 /// Returns the members that all sets have, in the order of the smallest.
 pub(super) fn intersection<'a>(sets: Vec<Option<&'a Set>>) -> impl Iterator<Item = Member<'a>> {
+    intersection_within(sets, usize::MAX)
+}
+
+/// As [`intersection`], among the first `visited` members of the smallest set.
+pub(super) fn intersection_within<'a>(
+    sets: Vec<Option<&'a Set>>,
+    visited: usize,
+) -> impl Iterator<Item = Member<'a>> {
     // A missing set makes the intersection empty.
     let sets: Option<Vec<_>> = sets.into_iter().collect();
     let mut sets = distinct(sets.unwrap_or_default());
     sets.sort_by_key(|set| set.len());
     let smallest = sets.first().copied();
     let mut others = Vec::from_iter(sets.iter().skip(1).map(|set| set.has_member_of(sets[0])));
-    let members = smallest.into_iter().flat_map(|set| set.iter_from(0));
+    let members = smallest.into_iter().flat_map(|set| set.iter_from(0)).take(visited);
     members.filter(move |member| others.iter_mut().all(|has| has(member)))
 }
 

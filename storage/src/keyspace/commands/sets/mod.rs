@@ -11,7 +11,7 @@ use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, key_count, natural, pop_count};
 use crate::keyspace::primitives::random::{self, Random};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
-use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::args::{Args, at, from};
 use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::demand::{self, Demand};
 use crate::keyspace::spec::family::Family;
@@ -23,7 +23,7 @@ use crate::keyspace::values::content::Content;
 use crate::keyspace::values::members;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::set::{Listpacks, Member, Set};
-use algebra::{difference, intersection, sets, union};
+use algebra::{difference, intersection, intersection_within, sets, union};
 
 pub(super) const SPECS: &[Spec] = &Family::new("set", &[F::CAT_SET]).of([
     Spec::write_key(224, "sadd", -3, sadd).inserts().since("1.0.0").dry_run_if(ANY),
@@ -49,7 +49,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("set", &[F::CAT_SET]).of([
         .tips(&["nondeterministic_output_order"]),
     Spec::read(229, "sintercard", -3, sintercard)
         .more_keys(&[KeySpec::counted(1, "RO access")])
-        .searches(|reader, args| work::of_intersection(reader, work::numbered_keys(args)?))
+        .searches(sintercard_work)
         .since("7.0.0"),
     Spec::write(230, "sinterstore", -3, sinterstore)
         .demand(Demand::AtMost(|reader, args| demand::smallest(reader, args.get(1..)?)))
@@ -259,9 +259,10 @@ fn sdiff(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     show_result(reader, &left)
 }
 
-fn sintercard(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let count = key_count(args.at(0))?;
-    let Some((keys, options)) = args.from(1).split_at_checked(count) else {
+/// Returns the keys and the limit of SINTERCARD.
+fn parse_sintercard<'s, 'a>(args: &'s [&'a [u8]]) -> Result<(&'s [&'a [u8]], usize), Reply> {
+    let count = key_count(at(args, 0))?;
+    let Some((keys, options)) = from(args, 1).split_at_checked(count) else {
         return Err(Reply::error("ERR Number of keys can't be greater than number of args"));
     };
     let mut limit = 0;
@@ -275,9 +276,19 @@ fn sintercard(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if !rest.is_empty() {
         return Err(SYNTAX);
     }
-    let limit = if limit == 0 { usize::MAX } else { limit };
-    let sets = sets(reader, keys)?;
-    Ok(number::reply(intersection(sets).take(limit).count()))
+    Ok((keys, if limit == 0 { usize::MAX } else { limit }))
+}
+
+fn sintercard(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let (keys, limit) = parse_sintercard(args.from(0))?;
+    Ok(number::reply(intersection(sets(reader, keys)?).take(limit).count()))
+}
+
+fn sintercard_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let (keys, limit) = parse_sintercard(args).ok()?;
+    let sets = sets(reader, keys).ok()?;
+    let found = |visited| intersection_within(sets, visited).take(limit).count();
+    work::of_limited_intersection(reader, args, limit, found)
 }
 
 fn sinterstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

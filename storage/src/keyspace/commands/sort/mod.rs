@@ -24,7 +24,7 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::{Find, KeySpec};
-use crate::keyspace::spec::work::WHOLE;
+use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::sequence::Sharer;
 use element::{Element, SortSource};
@@ -50,6 +50,7 @@ pub(super) const SPECS: &[Spec] = &[
         .exact_keys(options::source_and_destination)
         .reads_any_key(options::pattern_option)
         .in_cluster(options::check_slots)
+        .counted_by(work::<false>)
         .scratch(cost::<false>)
         .doc("generic", "1.0.0")
         .validated_by(|args| SortOptions::parse(args).map(drop))
@@ -66,7 +67,7 @@ const fn read_only<const IN_SCRIPT: bool>() -> Spec {
         .in_cluster(options::check_slots)
         .doc("generic", "7.0.0")
         .scratch(cost::<IN_SCRIPT>)
-        .work(WHOLE)
+        .walks(work::<IN_SCRIPT>)
 }
 
 const PATTERN_NOTES: &str = "BY and GET patterns derive key names from the sorted elements";
@@ -88,10 +89,25 @@ fn cost<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &[&[u8]]) -> Option<us
     let (key, options) = (args.first()?, SortOptions::parse(args).ok()?);
     let source = SortSource::of(reader, key).ok()?;
     let kept = options.range(source.len()).len();
-    let is_sorted =
-        !options.is_unsorted || ((IN_SCRIPT || options.store.is_some()) && source.is_set());
-    let dropped = if is_sorted { source.len() - kept } else { 0 };
+    let dropped = if is_sorted::<IN_SCRIPT>(&options, source) { source.len() - kept } else { 0 };
     Some(reader.sorting(key, kept)? + dropped * SORTED)
+}
+
+/// Counts the elements and the lookups of a call that only takes a range, as with BY nosort. In a
+/// key of long elements, each counts several times.
+fn work<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let (key, options) = (args.first()?, SortOptions::parse(args).ok()?);
+    let source =
+        SortSource::of(reader, key).ok().filter(|it| !is_sorted::<IN_SCRIPT>(&options, *it))?;
+    let weight = reader.get(key)?.footprint().checked_div(source.len())? / BYTES_PER_ELEMENT;
+    // STORE copies the values that GET finds, whatever their size.
+    let copies_values = options.store.is_some() && !options.gets.is_empty();
+    let each = (!copies_values).then_some((1 + options.gets.len()) * weight.max(1))?;
+    options.range(source.len()).len().checked_mul(each)
+}
+
+fn is_sorted<const IN_SCRIPT: bool>(options: &SortOptions<'_>, source: SortSource<'_>) -> bool {
+    !options.is_unsorted || ((IN_SCRIPT || options.store.is_some()) && source.is_set())
 }
 
 fn sort_ro<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -11,6 +11,7 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::{Reply, until_nul};
 use crate::keyspace::spec::args::upper;
+use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
@@ -111,6 +112,12 @@ pub(super) fn cost_from(stream: &Stream, start: Id, count: usize) -> usize {
     let sample = count.min(8);
     let sum: usize = stream.iter(places).take(sample).map(|entry| cost(&entry)).sum();
     sum / sample.max(1) * count
+}
+
+/// Returns the work of reading `count` entries. In a stream of long entries, each counts several
+/// times.
+pub(super) fn work_of(stream: &Stream, count: usize) -> usize {
+    count * (stream.footprint() / stream.len().max(1) / BYTES_PER_ELEMENT).max(1)
 }
 
 /// Refuses a read of entries that do not fit into working memory. [`cost_from`] is too low if later

@@ -1,6 +1,8 @@
 //! XREADGROUP: delivers new, pending or idle entries to a consumer.
 
-use super::common::{cost, cost_from, count_again, edit_group, entry_reply, is_v4, no_group};
+use super::common::{
+    cost, cost_from, count_again, edit_group, entry_reply, is_v4, no_group, work_of,
+};
 use super::read::ReadArgs;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -56,6 +58,27 @@ pub(super) fn claim_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let latest = reader.expiry_time.saturating_sub(min_idle_ms);
     let work = |(key, _)| reader.kind::<Stream>(key).ok()??.idle_work(name, latest, call.count);
     Some(call.streams().filter_map(work).sum())
+}
+
+/// Counts the entries that XREADGROUP delivers if it has no COUNT.
+pub(super) fn deliverable_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let call = ReadArgs::parse(args, true, true).ok()?;
+    let [name, consumer] = call.group?;
+    let work = |(key, id)| {
+        let stream = reader.kind::<Stream>(key).ok()??;
+        let group = stream.group(name)?;
+        let count = match Wanted::parse(id, true).ok()? {
+            Wanted::New => {
+                let new = group.last_id.next().map_or(0, |next| stream.places(next, Id::MAX).len());
+                new + call.min_idle_ms.map_or(0, |_| group.pending().len())
+            }
+            Wanted::Own(start) => {
+                group.consumer(consumer).map_or(0, |it| places(it.pending(), start, Id::MAX).len())
+            }
+        };
+        Some(work_of(stream, count))
+    };
+    call.streams().map(work).sum()
 }
 
 pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

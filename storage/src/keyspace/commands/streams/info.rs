@@ -1,6 +1,6 @@
 //! XINFO: reports on a stream, its consumer groups and their consumers.
 
-use super::common::{check_entries, cost_from};
+use super::common::{check_entries, cost_from, work_of};
 use super::common::{entry_reply, is_v4, no_such_group};
 use super::pending::LISTED;
 use crate::keyspace::db::reader::Reader;
@@ -102,14 +102,17 @@ fn full_count(args: &[&[u8]]) -> Result<usize, Reply> {
     }
 }
 
-/// Returns the most parts that the reply has, or `None` for FULL, which may list the whole stream.
+/// Returns the most parts that the reply has. For FULL, that is an estimate.
 pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     const PARTS_EACH: usize = DESCRIBED / PART;
     let stream = reader.kind::<Stream>(args.get(1)?).ok()??;
     match upper(at(args, 0), &mut [0; 16]) {
         b"CONSUMERS" => Some(stream.group(args.get(2)?)?.consumers_len() * PARTS_EACH),
         b"GROUPS" => Some(stream.groups().len() * PARTS_EACH),
-        _ if args.len() > 2 => None,
+        _ if args.len() > 2 => {
+            let entries = full_count(args).ok()?.min(stream.len());
+            Some(cost(reader, args)? / PART + work_of(stream, entries))
+        }
         _ => {
             let all = 0..stream.len();
             let ends = [stream.iter(all.clone()).next(), stream.iter_back(all).next()];

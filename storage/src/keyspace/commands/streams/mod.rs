@@ -110,6 +110,8 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .since("5.0.0")
         .contains(groups::XGROUP)
         .work(groups::work)
+        // CREATE and SETID can make a whole stream new to a group.
+        .moves_values()
         .validated_by(|args| groups::GroupOptions::parse(args).map(drop))
         .dry_run_if(ANY),
     Spec::write_key(332, "xidmprecord", 5, producers::xidmprecord)
@@ -132,7 +134,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .gated(|_| FeatureLevel::V6),
     Spec::read_key(322, "xpending", -3, xpending)
         .demand(Demand::AtMost(pending::cost))
-        .walks(pending::work)
+        .searches(pending::work)
         .since("5.0.0")
         .tips(&["nondeterministic_output"]),
     Spec::read_key(323, "xrange", -4, xrange)
@@ -155,6 +157,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .exact_keys(read::key_positions)
         .blocks_on(BlocksOn::Streams)
         .work(read::read_work)
+        .counted_by(deliver::deliverable_work)
         .delivers(|args| read::read_work(args, usize::MAX))
         .extra_work(deliver::claim_work)
         .delivery_scratch(deliver::group_cost)

@@ -1,5 +1,7 @@
 //! XACK and XPENDING.
 
+use std::ops::Range;
+
 use super::common::{ids, no_group};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
@@ -7,6 +9,8 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::work::probed;
+use crate::keyspace::values::sequence::Sequence;
 use crate::keyspace::values::stream::group::{Delivery, Group};
 use crate::keyspace::values::stream::id::{self, Id};
 use crate::keyspace::values::stream::{Stream, search};
@@ -56,6 +60,39 @@ impl<'a> PendingFilter<'a> {
             consumer: consumer.first().copied(),
         }))
     }
+
+    /// Returns the pending list to search, unless the consumer does not exist.
+    fn list<'g>(&self, group: &'g Group) -> Option<&'g Sequence> {
+        match self.consumer {
+            None => Some(group.pending()),
+            Some(name) => Some(group.consumer(name)?.pending()),
+        }
+    }
+
+    /// Returns the positions in that list that are between the two IDs.
+    fn places(&self, group: &Group) -> Range<usize> {
+        self.list(group).map_or(0..0, |list| search::places(list, self.start, self.end))
+    }
+
+    /// Returns the entries to list, among the first `visited` that are between the two IDs.
+    fn deliveries(
+        &self,
+        group: &Group,
+        now: u64,
+        visited: usize,
+    ) -> impl Iterator<Item = Delivery> {
+        let places = self.places(group);
+        let pieces =
+            self.list(group).into_iter().flat_map(move |list| list.iter_from(places.start));
+        let all = pieces.take(places.len().min(visited)).filter_map(|piece| {
+            let entry = piece.as_bytes();
+            match self.consumer {
+                None => Some(Delivery::of(entry)),
+                Some(_) => group.delivery(Id::of(entry)),
+            }
+        });
+        all.filter(move |delivery| delivery.is_idle_for(self.idle, now)).take(self.count)
+    }
 }
 
 /// The working memory of one pending entry or one consumer in a reply.
@@ -67,7 +104,12 @@ pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     Some(match PendingFilter::parse(args.get(2..)?).ok()? {
         None => group.consumers_len(),
         Some(PendingFilter { idle: ..=0, count, .. }) => count.min(group.pending().len()),
-        Some(_) => group.pending().len(),
+        Some(listing) => {
+            let pending = listing.places(group).len();
+            probed(pending, pending, |visited| {
+                listing.deliveries(group, reader.clock, visited).count() == listing.count
+            })
+        }
     })
 }
 
@@ -112,22 +154,7 @@ fn list(
     group: &Group,
     listing: &PendingFilter<'_>,
 ) -> Result<Vec<Reply>, Reply> {
-    let pending = match listing.consumer.map(|name| group.consumer(name)) {
-        None => group.pending(),
-        Some(Some(consumer)) => consumer.pending(),
-        Some(None) => return Ok(Vec::new()),
-    };
-    let (places, now) = (search::places(pending, listing.start, listing.end), reader.clock);
-    let deliveries = || {
-        let all = pending.iter_from(places.start).take(places.len()).filter_map(|piece| {
-            let entry = piece.as_bytes();
-            match listing.consumer {
-                None => Some(Delivery::of(entry)),
-                Some(_) => group.delivery(Id::of(entry)),
-            }
-        });
-        all.filter(|delivery| delivery.is_idle_for(listing.idle, now)).take(listing.count)
-    };
+    let now = reader.clock;
     let reply = |delivery: Delivery| {
         let consumer = group.numbered(delivery.consumer).map(|consumer| consumer.name.clone());
         Reply::Array(vec![
@@ -137,5 +164,5 @@ fn list(
             Reply::Integer(delivery.count),
         ])
     };
-    reader.collect(deliveries, |_| LISTED, reply)
+    reader.collect(|| listing.deliveries(group, now, usize::MAX), |_| LISTED, reply)
 }

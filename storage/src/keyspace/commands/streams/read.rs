@@ -3,14 +3,12 @@
 //! Each handler makes one attempt, and replies with a null array if there are no entries. A blocked
 //! client ([`block_ms`]) retries when a stream changes, with `$` fixed to an ID ([`pinned`]).
 
-use super::common::{check_entries, cost_from, is_v4};
+use super::common::{check_entries, cost_from, is_v4, work_of};
 use crate::keyspace::commands::elements::Elements;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer, parse_i64};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, upper};
-use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
-use crate::keyspace::values::content::Content;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::{self, Id};
 
@@ -209,14 +207,11 @@ fn cost_of(sources: &[Source<'_, '_>], count: usize) -> usize {
     costs.fold(0, usize::saturating_add)
 }
 
-/// Counts the entries after the IDs of XREAD. In a stream of long entries, each counts several
-/// times.
+/// Counts the entries after the IDs of XREAD.
 pub(super) fn unread_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let call = ReadArgs::parse(args, false, is_v4(reader.cluster)).ok()?;
-    let work = |(_, stream, start): Source<'_, '_>| {
-        let weight = stream.footprint() / stream.len().max(1) / BYTES_PER_ELEMENT;
-        stream.places(start, Id::MAX).len() * weight.max(1)
-    };
+    let work =
+        |(_, stream, start): Source<'_, '_>| work_of(stream, stream.places(start, Id::MAX).len());
     Some(sources(reader, &call).ok()?.into_iter().map(work).sum())
 }
 

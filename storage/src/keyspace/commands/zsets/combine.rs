@@ -17,6 +17,7 @@ use crate::keyspace::primitives::number::{self, integer, natural};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::spec::keys::numbered;
+use crate::keyspace::spec::work;
 use crate::keyspace::values::members;
 use crate::keyspace::values::zset::{Zset, compare};
 
@@ -126,7 +127,7 @@ impl<'a> CombineArgs<'a> {
     fn members(&mut self, operation: SetOperation) -> Members {
         match operation {
             SetOperation::Union => self.union(),
-            SetOperation::Intersection => self.intersection().collect(),
+            SetOperation::Intersection => self.intersection(usize::MAX).collect(),
             SetOperation::Difference => self.difference(),
         }
     }
@@ -163,13 +164,14 @@ impl<'a> CombineArgs<'a> {
         union
     }
 
-    fn intersection(&mut self) -> impl Iterator<Item = (f64, Bytes)> {
+    /// Returns the common members among the first `visited` members of the smallest source.
+    fn intersection(&mut self, visited: usize) -> impl Iterator<Item = (f64, Bytes)> {
         self.smallest_first();
         let (first, others) = self.sources.split_first().expect("there is at least one source");
         let ((first, weight), aggregate) = (*first, self.aggregate);
         let mut others =
             Vec::from_iter(others.iter().map(|(it, weight)| (it.scores_of(first), *weight)));
-        first.members_by_hash().filter_map(move |(score, name)| {
+        first.members_by_hash().take(visited).filter_map(move |(score, name)| {
             let mut score = number_or_zero(aggregate.term(score, weight));
             for (score_of, weight) in &mut others {
                 score = aggregate.of(score, aggregate.term(score_of(&name)?, *weight));
@@ -283,5 +285,13 @@ pub(super) fn zintercard(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, 
     let purpose = (SetOperation::Intersection, Use::Count);
     let mut request = CombineArgs::parse(reader, args.from(0), purpose, "zintercard")?;
     let limit = if request.limit == 0 { usize::MAX } else { request.limit };
-    Ok(number::reply(request.intersection().take(limit).count()))
+    Ok(number::reply(request.intersection(usize::MAX).take(limit).count()))
+}
+
+pub(super) fn zintercard_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let purpose = (SetOperation::Intersection, Use::Count);
+    let mut request = CombineArgs::parse(reader, args, purpose, "zintercard").ok()?;
+    let limit = if request.limit == 0 { usize::MAX } else { request.limit };
+    let found = |visited| request.intersection(visited).take(limit).count();
+    work::of_limited_intersection(reader, args, limit, found)
 }

@@ -95,7 +95,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .since("6.2.0"),
     Spec::read(266, "zintercard", -3, zintercard)
         .more_keys(&[KeySpec::counted(1, "RO access")])
-        .searches(|reader, args| work::of_intersection(reader, work::numbered_keys(args)?))
+        .searches(combine::zintercard_work)
         .since("7.0.0"),
     Spec::write_key(267, "zinterstore", -4, zinterstore)
         .stores_result()
@@ -147,6 +147,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .stores_result()
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
+        .counted_by(query::store_work)
         .scratch(query::store_cost)
         .since("6.2.0")
         .validated_by(check_zrangestore),

@@ -193,6 +193,11 @@ pub(super) fn count(reader: &Reader<'_>, args: &Args<'_>, by: By) -> Result<Repl
     Ok(number::reply(zset.map_or(0, |zset| range.places(zset, false).len())))
 }
 
+/// Counts the members that ZRANGESTORE copies.
+pub(super) fn store_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    work(reader, from(args, 1), RangeForm { is_store: true, ..ZRANGE })
+}
+
 /// Estimates the working memory of ZRANGESTORE.
 pub(super) fn store_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let zset = reader.kind::<Zset>(at(args, 1)).ok()??;

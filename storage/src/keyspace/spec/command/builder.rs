@@ -295,7 +295,8 @@ impl Spec {
         self
     }
 
-    /// Declares that the command cheaply moves values of any size to another key or database.
+    /// Declares that the command cheaply moves values of any size to another key or database, or
+    /// otherwise invalidates the estimates of later commands on its keys.
     pub(crate) const fn moves_values(mut self) -> Self {
         self.cost.moves_values = true;
         self
