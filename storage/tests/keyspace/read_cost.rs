@@ -66,7 +66,7 @@ fn reads_of_a_small_part_of_a_large_key_need_no_worker() {
         ("ZINTERCARD 2 z s LIMIT 5", "ZINTERCARD 2 z apart LIMIT 1"),
         ("SINTERCARD 2 apart apart LIMIT 1", "SINTERCARD 2 s apart LIMIT 1"),
         ("SORT_RO z BY nosort LIMIT 0 5 GET #", "SORT_RO z LIMIT 0 5"),
-        ("SORT s BY nosort LIMIT 1990 -1", "SORT z BY nosort"),
+        ("SORT_RO s BY nosort LIMIT 1990 -1", "SORT_RO z BY nosort"),
         ("XINFO STREAM x FULL", "XINFO STREAM x FULL COUNT 0"),
     ] {
         assert!(!is_heavy(&db, light) && is_heavy(&db, heavy), "{light}, {heavy}");
