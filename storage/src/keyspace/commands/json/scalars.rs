@@ -104,13 +104,6 @@ pub(super) fn strappend(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Repl
     let is_string = |value: &Json| value.as_str().is_some();
     let results = editor.each(writer, call, is_string, |_, value| {
         let Json::Str(text) = value else { return Ok(None) };
-        // The memory limit counts an eighth more than the length.
-        let spare = text.capacity() - text.len();
-        text.reserve_exact(if spare < suffix.len() {
-            suffix.len() + text.len() / 8
-        } else {
-            spare
-        });
         text.push_str(suffix);
         Ok(Some(text.len()))
     })?;

@@ -11,6 +11,7 @@ pub(crate) mod object;
 pub(crate) mod parse;
 pub(crate) mod path;
 pub(crate) mod precision;
+mod string;
 pub(crate) mod text;
 mod tree;
 pub(crate) mod value;

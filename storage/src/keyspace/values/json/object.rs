@@ -31,6 +31,7 @@ struct Members {
 #[derive(Clone, Debug)]
 struct Member {
     serial: u64,
+    /// Needs no allocation for up to 16 bytes.
     name: LeanStr,
     value: Json,
 }
@@ -53,6 +54,7 @@ impl Entry for Member {
     fn relocate(&mut self, relocation: &mut Relocation) {
         let name_bytes = footprint::json_name(self.name.len());
         if relocation.enter(name_bytes) {
+            // A long name that another copy of this object shares is duplicated here.
             if self.name.is_heap_allocated() {
                 relocation.charge(self.name.len());
                 self.name = self.name.as_str().into();

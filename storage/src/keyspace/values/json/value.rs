@@ -2,13 +2,12 @@
 
 use std::cmp::Ordering;
 
-use lean_string::LeanString;
-
 use super::array::Array;
 use super::object::Object;
+use super::string::JsonString;
 use super::tree::Entry;
 use crate::keyspace::values::footprint::{self, JSON_VALUE};
-use crate::keyspace::values::relocation::{self, Relocation};
+use crate::keyspace::values::relocation::Relocation;
 
 /// A JSON value. A clone takes O(1). An integer never equals a float.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -21,8 +20,7 @@ pub(crate) enum Json {
     Uint(u64),
     /// Always finite.
     Float(f64),
-    /// A string of up to 16 bytes needs no allocation. A clone shares a longer one.
-    Str(LeanString),
+    Str(JsonString),
     Array(Array),
     Object(Object),
 }
@@ -138,7 +136,7 @@ impl Json {
     /// Orders two numbers exactly, or two strings by their bytes.
     pub(crate) fn compare(&self, other: &Self) -> Option<Ordering> {
         if let (Self::Str(one), Self::Str(other)) = (self, other) {
-            return Some(one.cmp(other));
+            return Some(one.as_str().cmp(other));
         }
         let rounded = self.as_f64()?.partial_cmp(&other.as_f64()?)?;
         // A float that equals a rounded integer is whole, and converts without loss.
@@ -149,9 +147,7 @@ impl Json {
     /// Returns whether two values are the same allocation or equal scalars, in O(1).
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Str(one), Self::Str(other)) if one.is_heap_allocated() => {
-                std::ptr::eq(one.as_str(), other.as_str())
-            }
+            (Self::Str(one), Self::Str(other)) => one.is_same(other),
             (Self::Array(one), Self::Array(other)) => one.is_same(other),
             (Self::Object(one), Self::Object(other)) => one.is_same(other),
             _ => self == other,
@@ -169,17 +165,7 @@ impl Entry for Json {
             relocation.pass(JSON_VALUE);
         }
         match self {
-            Self::Str(text) => {
-                let footprint = footprint::json_string(text.len());
-                if relocation.enter(footprint) {
-                    // Its container is not shared, but the string itself may be, and is copied too.
-                    if text.is_heap_allocated() && text.len() <= relocation::BYTES_MAX {
-                        relocation.charge(text.len());
-                        *text = text.as_str().into();
-                    }
-                    relocation.pass(footprint);
-                }
-            }
+            Self::Str(text) => text.relocate(relocation),
             Self::Array(array) => array.relocate(relocation),
             Self::Object(object) => object.relocate(relocation),
             _ => {}
@@ -195,7 +181,7 @@ impl From<u64> for Json {
 
 impl From<String> for Json {
     fn from(text: String) -> Self {
-        text.as_str().into()
+        Self::Str(text.into())
     }
 }
 
