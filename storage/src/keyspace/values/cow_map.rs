@@ -9,6 +9,8 @@ use std::fmt;
 
 use triomphe::Arc;
 
+use super::copies;
+
 /// A page with more entries is split.
 const PAGE_ENTRIES_MAX: usize = 128;
 
@@ -69,9 +71,17 @@ impl<K, V> CowMap<K, V> {
     }
 }
 
+/// Returns a page or the list of pages for modification, after copying it if it is shared.
+fn unshare<T: Clone>(shared: &mut Arc<Vec<T>>) -> &mut Vec<T> {
+    if !shared.is_unique() {
+        copies::count(size_of_val(&shared[..]));
+    }
+    Arc::make_mut(shared)
+}
+
 impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     fn page_mut(&mut self, number: usize) -> &mut Vec<(K, V)> {
-        Arc::make_mut(&mut Arc::make_mut(&mut self.pages)[number])
+        unshare(&mut unshare(&mut self.pages)[number])
     }
 
     pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
@@ -83,8 +93,8 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        let pages = Arc::make_mut(&mut self.pages).iter_mut();
-        pages.flat_map(Arc::make_mut).map(|(_, value)| value)
+        let pages = unshare(&mut self.pages).iter_mut();
+        pages.flat_map(unshare).map(|(_, value)| value)
     }
 
     /// Adds an entry, or replaces the value of its key.
@@ -98,7 +108,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
                 if page.len() > PAGE_ENTRIES_MAX {
                     let upper = Arc::new(page.split_off(page.len() / 2));
                     page.shrink_to_fit();
-                    Arc::make_mut(&mut self.pages).insert(number + 1, upper);
+                    unshare(&mut self.pages).insert(number + 1, upper);
                 }
             }
         }
@@ -113,7 +123,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         let page = self.page_mut(number);
         let (_, value) = page.remove(position);
         if page.is_empty() {
-            Arc::make_mut(&mut self.pages).remove(number);
+            unshare(&mut self.pages).remove(number);
         } else if page.len() < page.capacity() / 4 {
             page.shrink_to_fit();
         }

@@ -5,6 +5,7 @@
 
 pub(super) mod collection;
 pub(super) mod content;
+pub(super) mod copies;
 pub(super) mod cow_map;
 pub(super) mod deadlines;
 pub(super) mod footprint;

@@ -29,7 +29,7 @@ use super::item::{Item, Written};
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::hash;
 use crate::keyspace::values::collection::{Collection, Kind};
-use crate::keyspace::values::sequence;
+use crate::keyspace::values::copies;
 use crate::keyspace::values::value::Value;
 use crate::types::Index;
 
@@ -143,12 +143,12 @@ impl Store {
     pub(super) fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Item) -> R) -> Option<R> {
         let item = self.get_mut(key)?;
         let before = KeyState::of(item);
-        let allocated = sequence::allocated_bytes();
+        let allocated = copies::bytes();
         let result = change(item);
         let (after, position) = (KeyState::of(item), item.position);
         let written = match item.value() {
             Value::Str(_) | Value::Collection(Collection::Document(_)) => after.footprint,
-            Value::Collection(_) => sequence::allocated_bytes().wrapping_sub(allocated),
+            Value::Collection(_) => copies::bytes().wrapping_sub(allocated),
         };
         self.count_edit(before.footprint, after.footprint, written.min(after.footprint));
         self.update_cache(position, key, [before, after]);

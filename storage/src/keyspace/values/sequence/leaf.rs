@@ -1,11 +1,11 @@
 //! B-tree leaf: entries packed into one buffer as `(length varint | bytes)*`.
 
-use std::cell::Cell;
 use std::ops::Range;
 
 use triomphe::Arc;
 
 use crate::keyspace::primitives::varint;
+use crate::keyspace::values::copies;
 use crate::keyspace::values::relocation::{self, Relocation};
 
 /// A larger leaf is split, unless it holds a single entry.
@@ -16,21 +16,6 @@ const PATH_BYTES: usize = 4 << 10;
 const BYTES_MORE: usize = 32;
 /// The mark is placed this many entries before a removed entry.
 const MARKED_BEFORE: usize = 16;
-
-thread_local! {
-    /// See [`allocated_bytes`].
-    static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
-}
-
-/// Returns the bytes that this thread has allocated for leaves and their paths, as a wrapping
-/// counter. Its difference across an edit tells how much of a shared sequence the edit has copied.
-pub(crate) fn allocated_bytes() -> usize {
-    ALLOCATED_BYTES.get()
-}
-
-fn count_allocation(bytes: usize) {
-    ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_add(bytes));
-}
 
 /// Consecutive entries of a sequence, packed. A clone shares the buffer.
 #[derive(Clone, Debug, Default)]
@@ -151,7 +136,7 @@ impl Leaf {
         }
         if let Some(mut kept) = kept {
             kept.shrink_to_fit();
-            count_allocation(kept.len() + PATH_BYTES);
+            copies::count(kept.len() + PATH_BYTES);
             self.bytes = Arc::new(kept);
             self.count -= removed;
             self.mark = Mark::default();
@@ -179,7 +164,7 @@ impl Leaf {
             0
         });
         rest.extend_from_slice(&self.bytes[start..]);
-        count_allocation(rest.capacity());
+        copies::count(rest.capacity());
         let kept = index as u32;
         let rest = Self { bytes: Arc::new(rest), count: self.count - kept, mark: Mark::default() };
         self.splice(start..self.bytes.len(), None);
@@ -230,7 +215,7 @@ impl Leaf {
             let capacity = self.bytes.capacity().min(BYTES_MAX).max(self.bytes.len() + more);
             let mut copy = Vec::with_capacity(capacity);
             copy.extend_from_slice(&self.bytes);
-            count_allocation(capacity + PATH_BYTES);
+            copies::count(capacity + PATH_BYTES);
             self.bytes = Arc::new(copy);
         }
         let bytes = Arc::get_mut(&mut self.bytes).expect("bytes that were made unique");
@@ -238,7 +223,7 @@ impl Leaf {
             // Doubling the capacity would waste memory in many small leaves.
             let step = BYTES_MORE.max(bytes.len() / 4).min(BYTES_MAX.saturating_sub(bytes.len()));
             bytes.reserve_exact(more.max(step));
-            count_allocation(more.max(step));
+            copies::count(more.max(step));
         }
         bytes
     }

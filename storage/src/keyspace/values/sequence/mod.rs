@@ -29,7 +29,7 @@ use super::footprint;
 use crate::keyspace::primitives::encoding::{read_bytes_into, read_u64, write_bytes};
 use crate::keyspace::values::relocation::Relocation;
 pub(crate) use iter::{Backward, Forward, Piece, Sharer};
-pub(crate) use leaf::{Ranges, allocated_bytes};
+pub(crate) use leaf::Ranges;
 use node::{Child, Node};
 
 /// An indexed sequence of byte strings. A clone is an O(1) snapshot.
