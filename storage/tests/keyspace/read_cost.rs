@@ -66,6 +66,10 @@ fn reads_of_a_small_part_of_a_large_key_need_no_worker() {
         ("ZINTERCARD 2 z s LIMIT 5", "ZINTERCARD 2 z apart LIMIT 1"),
         ("SINTERCARD 2 apart apart LIMIT 1", "SINTERCARD 2 s apart LIMIT 1"),
         ("SORT_RO z BY nosort LIMIT 0 5 GET #", "SORT_RO z LIMIT 0 5"),
+        (
+            "SORT_RO z BY nosort LIMIT 0 99 GET p*",
+            &format!("SORT_RO z BY nosort LIMIT 0 99 GET {}*", "p".repeat(30_000)),
+        ),
         ("SORT_RO s BY nosort LIMIT 1990 -1", "SORT_RO z BY nosort"),
         ("XINFO STREAM x FULL", "XINFO STREAM x FULL COUNT 0"),
     ] {
@@ -83,6 +87,11 @@ fn writes_that_copy_or_deliver_little_of_a_large_key_need_no_worker() {
     }
     db.script("XGROUP CREATE x behind 0 -> OK\nXGROUP CREATE x g 0 -> OK");
     db.run("XREADGROUP GROUP g busy STREAMS x >");
+    for at in 0..3 {
+        let long = format!("{at}{}", "m".repeat(900_000));
+        db.run(&format!("GEOADD g 50 50 {long}"));
+        db.run(&format!("RPUSH l {long}"));
+    }
     db.now += 1_000;
     db.run("XADD x * f new");
     let mut applies_on_loop = |lines| {
@@ -92,6 +101,10 @@ fn writes_that_copy_or_deliver_little_of_a_large_key_need_no_worker() {
     };
     for (light, heavy) in [
         ("ZRANGESTORE d g 0 4", "ZRANGESTORE d g 0 -1"),
+        // The last three elements are long.
+        ("ZRANGESTORE d g -6 -4", "ZRANGESTORE d g -3 -1"),
+        ("GEORADIUS g 40 40 1 m STORE d", "GEORADIUS g 50 50 9 m COUNT 3 ANY STORE d"),
+        ("SORT l BY nosort LIMIT 0 3 STORE d", "SORT l BY nosort DESC LIMIT 0 3 STORE d"),
         ("GEORADIUS g 10.5 10 100 m STORE d", "GEORADIUS g 10.5 10 900 km STORE d"),
         (
             "GEOSEARCHSTORE d g FROMMEMBER 5 BYBOX 9 9 m",

@@ -38,6 +38,12 @@ pub(crate) fn probed(
     if is_worth_it && ends_within(PROBED) { each * PROBED } else { work }
 }
 
+/// Returns the work of copying and hashing `count` elements, if they are few. `bytes` adds up their
+/// lengths, because an average would miss a few long ones.
+pub(crate) fn of_copies(count: usize, bytes: impl FnOnce() -> usize) -> Option<usize> {
+    (count <= 4 * PROBED).then(|| count + bytes() / BYTES_PER_ELEMENT)
+}
+
 /// Estimates an edit of the first `reach` bytes of a string. A shared string is copied first, and a
 /// gap is filled with zeros.
 pub(crate) fn edit(elements: usize, reach: usize) -> usize {

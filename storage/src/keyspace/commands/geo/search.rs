@@ -17,7 +17,7 @@ use crate::keyspace::primitives::geohash::{Point, point, unit};
 use crate::keyspace::primitives::number::integer;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
-use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, probed};
+use crate::keyspace::spec::work::{of_copies, probed};
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::zset::Zset;
@@ -410,9 +410,12 @@ pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Opti
     let is_any = std::mem::take(&mut request.is_any);
     let (zset, area, count) = (request.zset?, request.area()?, request.count);
     let candidates = request.candidates()?;
-    // Storing a long member copies it.
-    let copy = destination.map_or(0, |_| zset.footprint() / zset.len().max(1) / BYTES_PER_ELEMENT);
-    let work = candidates.checked_mul(1 + copy + args.len() / ARGUMENTS_PER_ELEMENT)?;
+    let work = candidates.checked_mul(1 + args.len() / ARGUMENTS_PER_ELEMENT)?;
     let ends_within = |visited| is_any && search(zset, &area, count, visited).len() == count;
-    Some(probed(work, candidates, ends_within))
+    let work = probed(work, candidates, ends_within);
+    let found = || search(zset, &area, if is_any { count } else { usize::MAX }, work);
+    match destination {
+        Some(_) => of_copies(work, || found().iter().map(|it| it.name.len()).sum()),
+        None => Some(work),
+    }
 }

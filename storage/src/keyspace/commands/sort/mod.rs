@@ -24,7 +24,7 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::{Find, KeySpec};
-use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
+use crate::keyspace::spec::work::of_copies;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::sequence::Sharer;
 use element::{Element, SortSource};
@@ -93,17 +93,21 @@ fn cost<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &[&[u8]]) -> Option<us
     Some(reader.sorting(key, kept)? + dropped * SORTED)
 }
 
-/// Counts the elements and the lookups of a call that only takes a range, as with BY nosort. In a
-/// key of long elements, each counts several times.
+/// Counts the elements and the lookups of a call that only takes a range, as with BY nosort.
 fn work<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let (key, options) = (args.first()?, SortOptions::parse(args).ok()?);
     let source =
         SortSource::of(reader, key).ok().filter(|it| !is_sorted::<IN_SCRIPT>(&options, *it))?;
-    let weight = reader.get(key)?.footprint().checked_div(source.len())? / BYTES_PER_ELEMENT;
     // STORE copies the values that GET finds, whatever their size.
-    let copies_values = options.store.is_some() && !options.gets.is_empty();
-    let each = (!copies_values).then_some((1 + options.gets.len()) * weight.max(1))?;
-    options.range(source.len()).len().checked_mul(each)
+    if options.store.is_some() && !options.gets.is_empty() {
+        return None;
+    }
+    let (range, uses) = (options.range(source.len()), 1 + options.gets.len());
+    let pattern_bytes: usize = options.gets.iter().map(|pattern| pattern.len()).sum();
+    of_copies(range.len().checked_mul(uses)?, || {
+        let elements = source.slice(range, options.is_descending);
+        elements.iter().map(|element| element.name().len() * uses + pattern_bytes).sum()
+    })
 }
 
 fn is_sorted<const IN_SCRIPT: bool>(options: &SortOptions<'_>, source: SortSource<'_>) -> bool {

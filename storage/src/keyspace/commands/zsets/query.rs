@@ -12,7 +12,7 @@ use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
-use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
+use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, of_copies};
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::zset::{Member, Zset};
@@ -195,7 +195,9 @@ pub(super) fn count(reader: &Reader<'_>, args: &Args<'_>, by: By) -> Result<Repl
 
 /// Counts the members that ZRANGESTORE copies.
 pub(super) fn store_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    work(reader, from(args, 1), RangeForm { is_store: true, ..ZRANGE })
+    let zset = reader.kind::<Zset>(at(args, 1)).ok()??;
+    let places = to_be_stored(args).ok()?.places(zset);
+    of_copies(places.len(), || zset.iter(places).map(|member| member.name().len()).sum())
 }
 
 /// Estimates the working memory of ZRANGESTORE.
