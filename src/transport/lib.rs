@@ -8,7 +8,7 @@
 //! | RequestVote and its response | One `RequestVote` call each, with a deadline |
 //! | AppendEntries, Heartbeat | One long-lived `AppendEntries` stream; large entries are split |
 //! | Their responses | The same stream in reverse, as Raft releases them |
-//! | InstallSnapshot and its response | One `InstallSnapshot` call on a separate connection |
+//! | InstallSnapshot and its response | One `InstallSnapshot` call on its own connection; resumable |
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
@@ -21,7 +21,7 @@ mod shared;
 pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use raftkv_storage::fs::Place;
@@ -85,6 +85,7 @@ impl Transport {
             tls: OnceLock::new(),
             network: OnceLock::new(),
             log_bytes: AtomicUsize::new(0),
+            log_floor: AtomicU64::new(0),
             log_retention_bytes: AtomicUsize::new(0),
             has_quorum: AtomicBool::new(false),
             is_memory_short: watch::Sender::new(false),
@@ -165,6 +166,12 @@ impl Transport {
     /// must finish before the entries after it are compacted too.
     pub fn set_log_bytes(&self, bytes: usize) {
         self.shared.log_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets the index above which the log has all entries. A broken transfer of an earlier snapshot
+    /// is not resumed, because the follower would need another snapshot after it.
+    pub fn set_log_floor(&self, index: u64) {
+        self.shared.log_floor.store(index, Ordering::Relaxed);
     }
 
     /// Sets how many bytes of log are retained for a follower that receives a snapshot.

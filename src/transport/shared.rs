@@ -2,7 +2,7 @@
 //! checks that both directions apply.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use raftkv_raft::Envelope;
@@ -57,6 +57,8 @@ pub(crate) struct TransportState {
     pub(crate) network: OnceLock<Arc<Network>>,
     /// Total bytes appended to the log, including compacted entries.
     pub(crate) log_bytes: AtomicUsize,
+    /// The log holds the entries above this index.
+    pub(crate) log_floor: AtomicU64,
     /// How far a follower may be behind for the leader to retain its entries.
     pub(crate) log_retention_bytes: AtomicUsize,
     /// Whether writes can commit without the followers that are receiving a snapshot.
@@ -100,6 +102,10 @@ impl TransportState {
 
     pub(crate) fn log_bytes(&self) -> usize {
         self.log_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn log_floor(&self) -> u64 {
+        self.log_floor.load(Ordering::Relaxed)
     }
 
     pub(crate) fn log_retention_bytes(&self) -> usize {

@@ -85,6 +85,7 @@ impl Peers {
         self.publish_unfit(replica, not_ready, now);
         self.named.tick(replica, self.cluster.identity(), &self.shared);
         self.transport.set_log_bytes(replica.raft().total_log_bytes());
+        self.transport.set_log_floor(replica.raft().log_floor());
         self.transport.set_has_replicating_quorum(replica.raft().has_replicating_quorum());
     }
 

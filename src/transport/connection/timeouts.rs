@@ -47,6 +47,11 @@ impl Timeouts {
         self.call() * 60
     }
 
+    /// How long both ends keep a snapshot transfer whose connection has broken.
+    pub(crate) fn resume(self) -> Duration {
+        self.call() * 60
+    }
+
     /// The interval at which a partly received message is reported to Raft, like a heartbeat.
     pub(crate) fn progress(self) -> Duration {
         (self.election / 8).max(Duration::from_millis(10))

@@ -5,6 +5,7 @@
 //! from the last entry that the follower acknowledged.
 
 mod codec;
+mod resume;
 mod sent;
 mod snapshot;
 
@@ -375,7 +376,7 @@ impl PeerLink {
         let has_failed = self.has_diskless_failed.swap(false, Ordering::Relaxed);
         let diskless = diskless.filter(|_| !has_failed && !*shared.is_memory_short.borrow());
         let is_diskless = diskless.is_some();
-        let answer = snapshot::send(self.connector.new_channel(), shared, envelope, diskless).await;
+        let answer = snapshot::send(&self.connector, shared, envelope, diskless).await;
         self.has_diskless_failed.store(is_diskless && answer.is_err(), Ordering::Relaxed);
         answer
     }

@@ -1,4 +1,4 @@
-//! Snapshot sender: streams the newest file, or a diskless snapshot, in one `InstallSnapshot` call.
+//! Snapshot sender: streams the newest file, or a diskless snapshot, to a follower.
 //!
 //! A worker thread produces the chunks, and runs only a few of them ahead of the connection.
 
@@ -10,14 +10,14 @@ use raftkv_raft::Envelope;
 use raftkv_replica::persist::DisklessSnapshot;
 use raftkv_storage::fs::{DirectReader, Place};
 use raftkv_storage::types::SnapshotMeta;
+use ring::rand::{self, SystemRandom};
 use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use tonic::transport::Channel;
 use tracing::info;
 
+use super::resume::Transfer;
+use crate::connection::connector::Connector;
 use crate::shared::TransportState;
-use crate::wire::proto::raft_client::RaftClient;
 use crate::wire::{self, Header, proto};
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -30,7 +30,7 @@ const PREFETCH_CHUNKS: usize = 4;
 
 /// Sends `diskless`, or else the newest file, and waits until the follower has installed it.
 pub(super) async fn send(
-    channel: Channel,
+    connector: &Connector,
     shared: &Arc<TransportState>,
     envelope: &Envelope,
     diskless: Option<DisklessSnapshot>,
@@ -42,8 +42,13 @@ pub(super) async fn send(
     info!(peer = %envelope.to, snapshot = %meta.last, diskless = is_diskless, "sending snapshot");
     let (sender, receiver) = mpsc::channel(PREFETCH_CHUNKS);
     let (progress, mut progressed) = watch::channel(());
+    let id = rand::generate(&SystemRandom::new()).map(|it| u64::from_le_bytes(it.expose()));
+    let id = id.map_err(|_| Status::internal("the system provides no random numbers"))?;
+    let header = Header::of(envelope, shared.cluster());
+    let transfer = Transfer { connector, shared, header, id, index: meta.last.index };
     let mut chunks = Chunks {
-        header: Header::of(envelope, shared.cluster()),
+        header,
+        transfer: id,
         meta: Some(meta),
         offset: 0,
         pending: None,
@@ -58,13 +63,11 @@ pub(super) async fn send(
             io::Error::new(error.kind(), format!("cannot read the snapshot: {error}"))
         }),
     });
-    let mut client = RaftClient::new(channel);
     let (memory, stall) = (shared.is_memory_short.subscribe(), shared.timeouts.install());
     let answer = tokio::select! {
-        answer = client.install_snapshot(ReceiverStream::new(receiver)) => answer,
+        answer = transfer.run(receiver) => answer,
         Some(status) = supervise(memory, &mut progressed, stall), if is_diskless => Err(status),
     };
-    drop(progressed);
     // A failed producer ends the stream early, which the peer reports only as an incomplete file.
     // A read that hangs must not block the next attempt.
     if let Ok(produced) = tokio::time::timeout(shared.timeouts.call(), producing).await
@@ -73,7 +76,7 @@ pub(super) async fn send(
     {
         return Err(Status::internal(error.to_string()));
     }
-    Ok(answer?.into_inner())
+    answer
 }
 
 /// Returns the reason to abort a diskless transfer, or `None` once all of it is encoded. Until then
@@ -100,10 +103,11 @@ async fn supervise(
     }
 }
 
-/// Turns the bytes of a snapshot into messages. It fails with `BrokenPipe` once the call has ended,
-/// whose result then has the cause.
+/// Turns the bytes of a snapshot into messages. It fails with `BrokenPipe` once the transfer has
+/// ended, whose result then has the cause.
 struct Chunks {
     header: Header,
+    transfer: u64,
     /// Only the first message carries it.
     meta: Option<SnapshotMeta>,
     offset: u64,
@@ -112,8 +116,7 @@ struct Chunks {
     log_bytes_at_start: usize,
     shared: Arc<TransportState>,
     sender: mpsc::Sender<proto::InstallSnapshotRequest>,
-    /// Notified of each chunk, and closed when the call has ended. The connection may keep `sender`
-    /// open for longer.
+    /// Notified of each chunk.
     progress: watch::Sender<()>,
 }
 
@@ -153,15 +156,10 @@ impl Chunks {
         let (header, meta) = (self.header, self.meta.take());
         let mut chunk =
             wire::encode_chunk(header, meta.as_ref(), offset, data.into(), is_last, is_urgent);
+        chunk.transfer = self.transfer;
         wire::stamp(&mut chunk.header, shared.incarnation());
         self.progress.send_replace(());
-        shared.runtime.block_on(async {
-            tokio::select! {
-                biased;
-                () = self.progress.closed() => Err(io::ErrorKind::BrokenPipe.into()),
-                sent = self.sender.send(chunk) => sent.or(Err(io::ErrorKind::BrokenPipe.into())),
-            }
-        })
+        self.sender.blocking_send(chunk).or(Err(io::ErrorKind::BrokenPipe.into()))
     }
 }
 

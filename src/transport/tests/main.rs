@@ -2,5 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+mod resume;
 mod transport;
 mod wire;

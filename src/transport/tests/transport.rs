@@ -18,16 +18,20 @@ const MESSAGE_BYTES_MAX: usize = 1 << 20;
 const HEARTBEAT: Message = Message::Heartbeat { commit: EntryId { term: 0, index: 0 }, round: 0 };
 
 /// A transport with a running server.
-struct Node {
-    id: NodeId,
-    endpoint: Endpoint,
-    transport: Transport,
-    inbound: mpsc::Receiver<Inbound>,
-    dir: tempfile::TempDir,
+pub(crate) struct Node {
+    pub(crate) id: NodeId,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) transport: Transport,
+    pub(crate) inbound: mpsc::Receiver<Inbound>,
+    pub(crate) dir: tempfile::TempDir,
 }
 
 impl Node {
-    async fn start(id: &str, cluster: Option<u128>, peers: BTreeMap<NodeId, Endpoint>) -> Self {
+    pub(crate) async fn start(
+        id: &str,
+        cluster: Option<u128>,
+        peers: BTreeMap<NodeId, Endpoint>,
+    ) -> Self {
         Self::with_timeouts(id, cluster, peers, Timeouts::default()).await
     }
 
@@ -48,15 +52,15 @@ impl Node {
         Self { id, endpoint, transport, inbound, dir }
     }
 
-    fn as_peer(&self) -> BTreeMap<NodeId, Endpoint> {
+    pub(crate) fn as_peer(&self) -> BTreeMap<NodeId, Endpoint> {
         [(self.id, self.endpoint.clone())].into()
     }
 
-    fn send(&self, to: NodeId, message: Message) {
+    pub(crate) fn send(&self, to: NodeId, message: Message) {
         self.transport.send(Envelope { from: self.id, to, term: 1, message });
     }
 
-    async fn next(&mut self) -> Inbound {
+    pub(crate) async fn next(&mut self) -> Inbound {
         tokio::time::timeout(Duration::from_secs(30), self.inbound.recv()).await.unwrap().unwrap()
     }
 }
@@ -140,19 +144,19 @@ async fn removed_peer_loses_its_stream_and_its_snapshot_is_reported_as_failed() 
 }
 
 /// A leader with a snapshot file of one key, and a follower to send snapshots to.
-struct Transfers {
-    leader: Node,
-    follower: Node,
-    replicas: Cluster,
-    file: SnapshotMeta,
+pub(crate) struct Transfers {
+    pub(crate) leader: Node,
+    pub(crate) follower: Node,
+    pub(crate) replicas: Cluster,
+    pub(crate) file: SnapshotMeta,
 }
 
 impl Transfers {
     /// Writes this many more keys of a mebibyte after the snapshot file. No call times out.
-    async fn start(keys: usize) -> Self {
+    pub(crate) async fn start(keys: usize) -> Self {
         let timeouts = Timeouts::from_election_ms(3_600_000);
         let mut leader = Node::with_timeouts("A", None, BTreeMap::new(), timeouts).await;
-        let follower = Node::start("B", None, leader.as_peer()).await;
+        let follower = Node::with_timeouts("B", None, leader.as_peer(), timeouts).await;
         leader.transport.set_peers(follower.as_peer());
         let (mut replicas, id) = alone();
         let value = "v".repeat(1 << 20);
@@ -171,7 +175,7 @@ impl Transfers {
         DisklessSnapshot::of(&self.replicas.replicas[&self.leader.id], log_bytes_min)
     }
 
-    fn send(&self) {
+    pub(crate) fn send(&self) {
         let (from, to) = (self.leader.id, self.follower.id);
         let message = Message::InstallSnapshot { meta: self.file.clone() };
         let envelope = Envelope { from, to, term: 1, message };
@@ -179,7 +183,7 @@ impl Transfers {
     }
 
     /// Acknowledges the next snapshot that arrives. Returns its last index and its keys.
-    async fn install(&mut self) -> (u64, usize) {
+    pub(crate) async fn install(&mut self) -> (u64, usize) {
         let snapshot = loop {
             if let Inbound::Snapshot(snapshot) = self.follower.next().await {
                 break snapshot;

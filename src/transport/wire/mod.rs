@@ -191,7 +191,7 @@ pub(crate) fn encode_message(
     }
 }
 
-/// Encodes one chunk of a snapshot; the first carries `meta`.
+/// Encodes one chunk of a snapshot; the first carries `meta`. The caller sets the transfer id.
 #[must_use]
 pub fn encode_chunk(
     header: Header,
@@ -205,7 +205,8 @@ pub fn encode_chunk(
         last: Some(encode_id(meta.last)),
         configuration: Some(encode_configuration(&meta.configuration)),
     });
-    proto::InstallSnapshotRequest { header: header.encode(), meta, offset, data, done, hurry }
+    let header = header.encode();
+    proto::InstallSnapshotRequest { header, meta, offset, data, done, hurry, transfer: 0 }
 }
 
 /// Checks and decodes a vote request.

@@ -55,13 +55,14 @@ fn snapshot_crosses_a_slow_link_in_one_attempt() {
 
 #[needs("slow-tests")]
 #[test]
-fn dead_connections_are_replaced_and_the_snapshot_is_sent_again() {
+fn dead_connections_are_replaced_and_the_snapshot_is_resumed() {
     // The transfer must still be running when the link dies.
     let (cluster, relay, follower) = start_snapshot(8);
     relay.link().dead_before = Some(Instant::now());
     relay.link().bits_per_second = None;
     cluster.assert_converged();
-    assert!(cluster.nodes[follower].log().matches("receiving snapshot").count() >= 2);
+    cluster.nodes[follower].wait_for_log("resuming snapshot transfer");
+    assert_eq!(cluster.nodes[follower].log().matches("receiving snapshot").count(), 1);
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn message_from_c(path: &str) -> Option<Vec<u8>> {
     Some(match path.rsplit('/').next().unwrap() {
         "RequestVote" => [header, field(3, &[])].concat(),
         "AppendEntries" => [header, field(5, &[])].concat(),
-        "InstallSnapshot" | "Forward" | "Fetch" => header,
+        "InstallSnapshot" | "GetSnapshotOffset" | "Forward" | "Fetch" => header,
         "GetReport" | "NoteReads" => field(1, b"C"),
         "PollMap" | "Share" => field(1, &field(1, b"C")),
         "GetUsers" | "ChangeUsers" | "RefreshUsers" | "Relay" => field(1, &field(1, b"C")),

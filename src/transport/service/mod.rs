@@ -1,25 +1,24 @@
 //! The gRPC service: validates incoming Raft messages and snapshots, and delivers them to the event
 //! loop.
 
-use std::io;
-use std::sync::{Arc, Mutex};
+mod snapshot;
+
+use std::sync::Arc;
 
 use proto::raft_server::{Raft, RaftServer};
-use raftkv_raft::Message;
-use raftkv_replica::persist::{ReceivedSnapshot, restore};
-use raftkv_storage::background::{Schedule, Throttle};
 use raftkv_storage::members::Incarnation;
-use raftkv_storage::snapshot::SnapshotReceiver;
-use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
+use raftkv_storage::types::NodeId;
 use raftkv_support::task;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use tracing::{debug, error, info};
+use tracing::debug;
+
+use snapshot::{Transfers, next_chunk};
 
 use crate::connection::identity::Identity;
 use crate::connection::incoming::{Event, Incoming};
-use crate::connection::responses::{AppendResponse, lock};
+use crate::connection::responses::AppendResponse;
 use crate::events::Inbound;
 use crate::shared::{TransportState, stopping};
 use crate::wire::parts::Assembly;
@@ -27,12 +26,6 @@ use crate::wire::{self, Header, Malformed, proto};
 
 /// The response queue of a stream. On overflow, responses are dropped and the leader retransmits.
 const RESPONSES_MAX: usize = 4096;
-/// The most snapshot chunks that may wait to be written.
-const CHUNKS_WAITING_MAX: usize = 4;
-/// Unless a transfer is urgent, the follower leaves its disk idle for this many times as long as it
-/// uses it. It writes and reads each chunk, and the leader only reads it, so a leader with an equal
-/// disk keeps most of it for its clients. A link that is slower than that is used in full.
-const THROTTLE_FACTOR: u32 = 1;
 
 /// The gRPC service of a node.
 pub type Server = RaftServer<Service>;
@@ -41,16 +34,13 @@ pub type Server = RaftServer<Service>;
 #[derive(Debug)]
 pub struct Service {
     shared: Arc<TransportState>,
-    /// One snapshot is received at a time: each costs a file and a keyspace.
-    receiving: Arc<Semaphore>,
-    /// The term of the latest transfer. Dropping the sender cancels that transfer.
-    transfer: Mutex<Option<(Term, oneshot::Sender<()>)>>,
+    transfers: Transfers,
 }
 
 pub(crate) fn server(shared: Arc<TransportState>) -> Server {
-    let receiving = Arc::new(Semaphore::new(1));
+    let transfers = Transfers::new(Arc::clone(&shared));
     let bytes_max = shared.message_bytes_max;
-    RaftServer::new(Service { shared, receiving, transfer: Mutex::default() })
+    RaftServer::new(Service { shared, transfers })
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max)
 }
@@ -132,23 +122,6 @@ async fn report_progress(shared: &TransportState, sender: Option<Header>) -> Res
     shared.deliver(Inbound::Receiving { from, term }).await
 }
 
-/// Waits for the next chunk of a snapshot for as long as its bytes keep arriving.
-async fn next_chunk(
-    shared: &TransportState,
-    inbound: &mut Incoming<proto::InstallSnapshotRequest>,
-    sender: Option<Header>,
-) -> Result<Option<proto::InstallSnapshotRequest>, Status> {
-    let stall = shared.timeouts.stall();
-    let stalled = |_| Status::deadline_exceeded(format!("no snapshot data for {stall:?}"));
-    loop {
-        match tokio::time::timeout(stall, inbound.next()).await.map_err(stalled)?? {
-            Event::Message(chunk) => return Ok(Some(chunk)),
-            Event::Progress => report_progress(shared, sender).await?,
-            Event::End => return Ok(None),
-        }
-    }
-}
-
 fn malformed(malformed: Malformed) -> Status {
     Status::invalid_argument(malformed.to_string())
 }
@@ -216,95 +189,19 @@ impl Raft for Service {
         let header = Header::decode(first.header.clone()).map_err(malformed)?;
         identity.check_sender(header.from)?;
         self.shared.check(header, wire::incarnation(first.header.as_ref()))?;
-        let meta = wire::decode_snapshot_meta(first.meta.clone()).map_err(malformed)?;
-        let (permit, superseded) = self.begin_transfer(header.term).await?;
-        info!(from = %header.from, snapshot = %meta.last, "receiving snapshot");
-        let received = tokio::select! {
-            received = self.receive_snapshot(header, meta, first, inbound, permit) => received,
-            _ = superseded => Err(Status::aborted("superseded by a newer snapshot transfer")),
-        };
-        let snapshot = received.inspect_err(|status| {
-            // The leader logs this too, but the cause, such as a full disk, is often local.
-            error!(
-                from = %header.from, reason = status.message(),
-                "transfer failed; no snapshot received"
-            );
-        })?;
-        let response = self.shared.responses.expect_install(header.from);
-        self.shared.deliver(Inbound::Snapshot(Box::new(snapshot))).await?;
-        let response = tokio::time::timeout(self.shared.timeouts.install(), response)
-            .await
-            .map_err(|_| Status::deadline_exceeded("the snapshot was not installed in time"))?;
-        Ok(Response::new(response.map_err(|_| Status::aborted("the snapshot was not needed"))?))
-    }
-}
-
-impl Service {
-    /// Takes the slot for receiving a snapshot. A leader sends one at a time, so a transfer of the
-    /// same or an earlier term is obsolete and is cancelled. The receiver signals cancellation.
-    async fn begin_transfer(
-        &self,
-        term: Term,
-    ) -> Result<(OwnedSemaphorePermit, oneshot::Receiver<()>), Status> {
-        lock(&self.transfer).take_if(|(current, _)| *current <= term);
-        let slot = Arc::clone(&self.receiving).acquire_owned();
-        let Ok(Ok(slot)) = tokio::time::timeout(self.shared.timeouts.call(), slot).await else {
-            return Err(Status::resource_exhausted("a snapshot is being received already"));
-        };
-        let (cancel, cancelled) = oneshot::channel();
-        *lock(&self.transfer) = Some((term, cancel));
-        Ok((slot, cancelled))
+        self.transfers.receive(header, first, inbound).await.map(Response::new)
     }
 
-    /// Writes the chunks to a temporary file, which `persist` verifies and decodes as it grows.
-    /// That happens on a worker thread, and before Raft sees the snapshot.
-    async fn receive_snapshot(
+    async fn get_snapshot_offset(
         &self,
-        header: Header,
-        meta: SnapshotMeta,
-        first: proto::InstallSnapshotRequest,
-        mut inbound: Incoming<proto::InstallSnapshotRequest>,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<ReceivedSnapshot, Status> {
-        let (sender, mut chunks) =
-            mpsc::channel::<proto::InstallSnapshotRequest>(CHUNKS_WAITING_MAX);
-        let dir = self.shared.snapshot_dir.clone();
-        let writing = task::spawn_blocking(move || {
-            let (due, mut is_done) = (Schedule::default(), false);
-            // The total size is unknown, so throttling is either on or off.
-            let mut throttle = Throttle::new(due.clone(), 0).with_sleep_ratio(THROTTLE_FACTOR);
-            let next_chunk = move |busy| {
-                if is_done {
-                    return Ok(None);
-                }
-                let chunk = chunks.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)?;
-                is_done = chunk.done;
-                if chunk.hurry {
-                    due.set_all_due();
-                } else {
-                    due.set_nothing_due();
-                }
-                throttle.pause_after_io(chunk.data.len(), busy);
-                Ok(Some((chunk.offset, chunk.data)))
-            };
-            let decoded = SnapshotReceiver::create(&dir, &meta)?.finish_from(next_chunk, restore);
-            let envelope = header.envelope(Message::InstallSnapshot { meta });
-            // The permit stays with the snapshot even if the call is cancelled.
-            decoded.map(|decoded| ReceivedSnapshot::new(decoded, envelope, permit))
-        });
-        let mut chunk = first;
-        loop {
-            let is_done = chunk.done;
-            // If the writer has failed, its error is collected below.
-            if sender.send(chunk).await.is_err() || is_done {
-                break;
-            }
-            let next = next_chunk(&self.shared, &mut inbound, Some(header)).await?;
-            chunk = next.ok_or_else(|| {
-                Status::cancelled("the snapshot stream ended before its last chunk")
-            })?;
-        }
-        let written = writing.await.map_err(|error| Status::internal(error.to_string()))?;
-        written.map_err(|error| Status::internal(error.to_string()))
+        request: Request<proto::GetSnapshotOffsetRequest>,
+    ) -> Result<Response<proto::GetSnapshotOffsetResponse>, Status> {
+        let (identity, request) = (Identity::of(&request), request.into_inner());
+        let sender = wire::incarnation(request.header.as_ref());
+        let header = Header::decode(request.header).map_err(malformed)?;
+        identity.check_sender(header.from)?;
+        self.shared.check(header, sender)?;
+        let offset = self.transfers.offset(header, request.transfer)?;
+        Ok(Response::new(proto::GetSnapshotOffsetResponse { offset }))
     }
 }
