@@ -24,6 +24,7 @@ use object_store::ObjectStore;
 use raftkv_replica::timeline::choice::choose_history;
 use raftkv_storage::types::ClusterId;
 
+pub use backups::flushes::{FlushSeries, QUIET_MS, StoredFlush};
 pub use backups::object::{
     Unpacked, copy_object, create_object, is_archive, object_size, open_backup, open_object, unpack,
 };

@@ -1,7 +1,11 @@
 //! The log lines of destructive and administrative commands.
 
+use std::net::TcpStream;
+
 use raftkv_test_support::process::client::{Resp, Value, http};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, Port, wait_for};
+use raftkv_test_support::process::{
+    Cluster, FORWARD, Node, ONE_LEADER, Port, assert_says, wait_for,
+};
 
 const MESSAGE: &str = "administrative command applied ";
 
@@ -57,6 +61,34 @@ fn destructive_commands_are_logged_with_user_and_index_however_they_arrive() {
     };
     assert!(indexes(&logged).is_sorted_by(|a, b| a < b));
     assert_eq!(indexes(&lines_up_to(follower, "SCRIPT FLUSH")), indexes(&logged));
+}
+
+#[test]
+fn flush_is_logged_with_the_clients_address_behind_a_follower_and_a_proxy() {
+    let cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let (leader, follower) = (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.follower()]);
+    let (proxy, mut expected) = (cluster.proxy(&[]), Vec::new());
+    for address in [leader.address(Port::Resp), follower.address(Port::Resp), proxy.address] {
+        let stream = TcpStream::connect(address).unwrap();
+        let (own, mut client) = (stream.local_addr().unwrap(), Resp::over(stream));
+        for requests in [
+            "FLUSHDB",
+            "GET k\r\nSET k v\r\nFLUSHDB\r\nGET k",
+            "MULTI\r\nSET k v\r\nFLUSHDB\r\nEXEC",
+            "SET k v\r\nMULTI\r\nSET k w\r\nEXEC\r\nFLUSHDB",
+            "EVAL return(redis.call([[flushdb]])) 0",
+        ] {
+            client.send_raw(format!("{requests}\r\n").as_bytes()).unwrap();
+            requests.lines().for_each(|_| assert!(!client.receive().unwrap().is_error()));
+            expected.push(Some(own.to_string()));
+        }
+    }
+    let body = br#"["FLUSHALL"]"#;
+    assert_eq!(http(follower.address(Port::Http), "POST", "/command", body).unwrap().0, 200);
+    let client = |line: &String| Some(line.split_once(" client=")?.1.to_owned());
+    let mut clients = Vec::from_iter(lines_up_to(leader, "FLUSHALL").iter().map(client));
+    assert_says(&clients.pop().flatten().unwrap(), "127.0.0.1:");
+    assert_eq!(clients, expected);
 }
 
 #[test]

@@ -122,6 +122,27 @@ fn names_in(dir: &Path) -> Vec<String> {
     names
 }
 
+#[test]
+fn archive_is_written_by_a_new_cluster_and_inherited_by_an_added_node() {
+    let mut site = Site::new();
+    let ports = [port_range(), site.http_port, port_range()];
+    let ports =
+        format!("--resp-port {} --http-port {} --grpc-port {}", ports[0], ports[1], ports[2]);
+    site.run(&format!("init --out out --local A {ports} --archive log")).unwrap();
+    site.start("A");
+    site.put("saved");
+    let find = "archive find log --key k --config out/admin.toml";
+    wait_until("the upload", || site.run(find).is_ok());
+    assert!(site.run("archive find log --key k").is_err(), "it is encrypted");
+
+    assert_says(&site.run("init --out out B --archive other").unwrap_err(), "has a cluster");
+    site.run("init --out out --add B").unwrap();
+    assert_says(&site.read("out/B/raftkv.toml"), "/log\"\n");
+    assert_says(&site.run("init --out prod A=10.0.0.1 --archive log").unwrap_err(), "absolute");
+    assert_says(&site.run("init --out prod A=10.0.0.1 --archive s3://b/p").unwrap(), "credentials");
+    assert_says(&site.read("prod/A/raftkv.toml"), "archive = \"s3://b/p\"");
+}
+
 #[needs("slow-tests")]
 #[test]
 fn three_servers_are_restored_from_their_newest_backup_and_a_node_is_added() {

@@ -38,6 +38,7 @@ mod embedded;
 mod export;
 mod failover;
 mod first_mistakes;
+mod flush_backups;
 mod followers;
 mod forwarding;
 mod guides;

@@ -7,9 +7,10 @@ use raftkv_storage::keyspace::acl::{Caller, Change};
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::reshard::Request;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{Index, NodeId};
 use tokio::sync::mpsc;
 
+use super::flushes::FlushList;
 use super::site_state::SiteState;
 use super::store::Pending;
 use crate::cluster::status::NodeStatus;
@@ -95,6 +96,13 @@ pub trait Admin: Send + Sync + 'static {
 
     /// Starts a backup. Unless `allows_stale`, it has every write acknowledged before the call.
     fn backup(&self, allows_stale: bool) -> Pending<'_, Download>;
+
+    /// Lists the flushes that this node knows, or returns the reason for a refusal.
+    fn flushes(&self) -> Pending<'_, Result<FlushList, String>>;
+
+    /// Starts to read the backup from before the flush at `index`, if this node has stored one.
+    /// `db` selects among the flushes of one log entry.
+    fn backup_before_flush(&self, index: Index, db: Option<u8>) -> Pending<'_, Option<Download>>;
 
     /// Starts an RDB file that has every write acknowledged before the call. With `with_length`,
     /// an additional first chunk is its size in decimal, which takes a pass over all data.

@@ -12,6 +12,7 @@
 mod admin;
 pub mod barrier;
 pub(crate) mod command_request;
+mod flushes;
 pub(crate) mod placement;
 pub(crate) mod readiness;
 mod services;
@@ -23,6 +24,7 @@ pub(crate) mod topology;
 use std::sync::Arc;
 
 pub use admin::{Admin, Download, PeerOutcome};
+pub use flushes::{Flush, FlushList};
 pub use services::{DispatcherSlot, Services, SessionCalls};
 pub use site_state::{LogEnd, SiteState};
 pub use slot::{Slot, SlotSender};

@@ -16,6 +16,7 @@
 //! | `GET /cluster/status`, `/shards` | The members, and the shards; need no leader |
 //! | `POST /cluster/join`, `/remove`, `/promote`, `/transfer-leader` | Membership changes |
 //! | `GET /backup` | Streams a backup |
+//! | `GET /backup/flushes` | Lists the flushes that have a backup |
 //! | `GET /export` | Streams an RDB file |
 //! | `GET /ui` | The web console |
 //!

@@ -54,6 +54,7 @@ const ROUTES: &[Route] = &[
     ("/readyz", Needs::Nothing, || get(status::readyz)),
     ("/shards", Needs::Login, || get(handlers::shard_map::list)),
     ("/backup", Needs::AllData, || get(backup::backup)),
+    ("/backup/flushes", Needs::AllData, || get(backup::flushes)),
     ("/export", Needs::AllData, || get(backup::export)),
     ("/import", Needs::Admin, || get(handlers::import::limits).post(handlers::import::execute)),
     ("/cluster/upgrade", Needs::Admin, || post(admin::upgrade)),

@@ -327,6 +327,7 @@ async fn the_index_lists_the_routes() {
             r#""GET /readyz","POST /cluster/upgrade","POST /cluster/reset-clock","#,
             r#""GET /cluster/status","POST /cluster/join","POST /cluster/remove","#,
             r#""POST /cluster/promote","POST /cluster/transfer-leader","GET /backup","#,
+            r#""GET /backup/flushes","#,
             r#""GET /export","GET /watch?prefix=&key=&after=","POST /txn","POST /command","#,
             r#""GET /openapi.json","GET /shards","POST /cluster/switch-site","#,
             r#""GET /cluster/site","POST /cluster/promote-site","POST /cluster/skip-entry"]}}"#

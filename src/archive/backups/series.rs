@@ -29,7 +29,7 @@ pub fn backup_name(time: SystemTime, owner: &str) -> String {
     format!("raftkv-{}{owner}.backup", time.replace(':', "-"))
 }
 
-fn time_in_name(name: &str) -> Option<SystemTime> {
+pub(super) fn time_in_name(name: &str) -> Option<SystemTime> {
     let (date, time) = name.strip_prefix("raftkv-")?.split_once('Z')?.0.split_once('T')?;
     humantime::parse_rfc3339(&format!("{date}T{}Z", time.replace('-', ":"))).ok()
 }
@@ -90,9 +90,9 @@ impl Archive {
 /// The backups of one node of one cluster.
 #[derive(Clone, Debug)]
 pub struct Series {
-    place: Archive,
-    node: NodeId,
-    cluster: ClusterId,
+    pub(super) place: Archive,
+    pub(super) node: NodeId,
+    pub(super) cluster: ClusterId,
     /// The headers that have been read, by the time and the size of their backups.
     headers: Arc<Mutex<BTreeMap<(SystemTime, u64), Header>>>,
 }
@@ -222,6 +222,12 @@ impl Series {
     /// Deletes one backup.
     pub fn delete(&self, time: SystemTime) -> Result<(), Error> {
         self.place.store.delete(vec![self.name(time)])
+    }
+
+    /// Deletes one backup, unless it is the last before a loss of data.
+    pub fn delete_unless_held(&self, time: SystemTime, count: usize) -> Result<(), Error> {
+        let is_held = |it: &Generation| it.is_held && self.name(it.time) == self.name(time);
+        if self.generations(count)?.iter().any(is_held) { Ok(()) } else { self.delete(time) }
     }
 
     /// Deletes all but the `count` backups with the newest data, and those that are held because

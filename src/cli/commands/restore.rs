@@ -112,6 +112,11 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
         Some(file) => newest::set_in(file, &args.store)?.unwrap_or_else(|| file.clone()),
         None => newest::place(&args.source_in, &args.store, &args.target)?,
     };
+    ensure!(
+        !intent.fences() || !archive::FlushSeries::has_one_database(&file.to_string()),
+        "{file} has only the database of one FLUSHDB, so it cannot replace a cluster; bring its \
+         keys back with 'raftkv import', or name a full backup"
+    );
     let keeps_users = intent.fences() && !args.restore_users;
     let planner = Planner {
         runtime: tokio::runtime::Handle::current(),

@@ -3,6 +3,9 @@
 //! The interval counts from the newest file, so restarts neither delay nor repeat a backup. A
 //! backup is also due when a resharding has moved data here that the newest file lacks.
 //!
+//! An import is followed by an additional backup. Within one interval, each of those replaces the
+//! previous one, so that a series of imports does not use up `--backup-retain`.
+//!
 //! The node never waits for the backups' location, which may be unusable or hang at any time.
 
 use std::io::Write;
@@ -14,11 +17,12 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use backon::{ConstantBuilder, Retryable};
-use raftkv_archive::{Archive, Series, create_object};
+use raftkv_archive::{Archive, FlushSeries, Series, create_object};
 use raftkv_config::{BackupSchedule, Config};
 use raftkv_frontends::Alarm;
 use raftkv_frontends::backend::Backend;
 use raftkv_replica::persist::backup::Backup;
+use raftkv_replica::{Effects, Replica};
 use raftkv_storage::reshard::Record;
 use raftkv_support::task;
 use tokio::sync::watch;
@@ -26,8 +30,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{error, info};
 
+use super::flushes::{Flushes, pause_after};
 use super::offload::offload;
-use super::space::{self, DataDisk, NoRoom, Space};
+use super::space::{self, DataDisk, NoRoom, SPACE_CHECK_BYTES, Space};
 use crate::peers::contacts::Contacts;
 
 pub(super) const ALARM: &str = "backup_failed";
@@ -40,8 +45,6 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A backup is overdue after a minute, plus the time that its data takes at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// The bytes of a backup that are written between two checks of the free space.
-const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// The time between two checks of the free space. The shorter one applies while the writes of
 /// clients could use up the space within the longer one.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +59,18 @@ pub(crate) struct Schedule {
     space_alarm: watch::Sender<Option<Alarm>>,
     /// The attempt of the last resharding that has moved data into this cluster.
     moved_in: watch::Sender<Option<u64>>,
+    /// Whether an importer has stopped since the last backup began.
+    has_import: watch::Sender<bool>,
     data_bytes: Arc<AtomicU64>,
+    pub(crate) flushes: Arc<Flushes>,
+}
+
+/// What a backup needs.
+struct Target<'a> {
+    config: &'a BackupSchedule,
+    series: &'a Series,
+    space: &'a Arc<Space>,
+    backend: &'a Backend,
 }
 
 impl Schedule {
@@ -74,6 +88,11 @@ impl Schedule {
             let disk = DataDisk::new(config, Arc::clone(&self.data_bytes));
             let run = self.clone().run(backups.clone(), place, disk, backend, contacts);
             task::spawn_in(&mut task, run);
+            self.flushes.enable();
+            let (this, limit_bytes) = (self.clone(), config.limits.node_memory_bytes());
+            let guard =
+                async move { this.flushes.guard_memory(&this.data_bytes, limit_bytes).await };
+            task::spawn_in(&mut task, guard);
         }
         Ok(task)
     }
@@ -85,6 +104,18 @@ impl Schedule {
     /// Takes the size of the data in memory.
     pub(crate) fn note_data_bytes(&self, bytes: u64) {
         self.data_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Takes the flushes and the imports of an iteration of the event loop.
+    #[inline]
+    pub(crate) fn note_effects(&self, effects: &mut Effects, replica: &Replica) {
+        if !effects.flushes.is_empty() {
+            self.note_data_bytes(replica.keyspace().used_memory());
+            self.flushes.submit(effects, replica);
+        }
+        if effects.has_stopped_import {
+            self.has_import.send_replace(true);
+        }
     }
 
     /// Takes a newly applied resharding record.
@@ -110,15 +141,23 @@ impl Schedule {
             self.raise_alarm(&config.dir, &format!("{error:#}; check that location"));
         }
         let Some(series) = wait_for_cluster(place, &backend).await else { return };
+        let flushed = self.flushes.enable().get_or_init(|| FlushSeries::beside(&series));
         // A restored node may never serve. Its backup would hide a newer one from the next restore.
         let mut availability = backend.services.availability.subscribe();
         drop(availability.wait_for(|it| it.hold.is_none()).await);
         let alarm = self.space_alarm.clone();
         let space = Arc::new(Space::new(disk, config.clone(), series.clone(), contacts, alarm));
         let backing_up = async {
-            self.wait_until_due(&config, &series, &backend).await;
+            let target =
+                Target { config: &config, series: &series, space: &space, backend: &backend };
+            self.wait_until_due(&target).await;
             loop {
-                self.back_up_and_wait(&config, &series, &space, &backend).await;
+                let (started, attempt) = (Instant::now(), *self.moved_in.borrow());
+                let wait = match self.back_up(&target, None).await {
+                    Ok(_) => config.interval.saturating_sub(started.elapsed()),
+                    Err(wait) => wait,
+                };
+                self.follow_imports(&target, timeout(wait, self.wait_for_move(attempt))).await;
             }
         };
         let maintaining = async {
@@ -126,11 +165,12 @@ impl Schedule {
                 maintain(&space).await;
             }
         };
-        tokio::join!(backing_up, maintaining);
+        tokio::join!(backing_up, maintaining, self.flushes.run(flushed, &space));
     }
 
     /// Waits for the first backup after a start. After a failure, it is due at once.
-    async fn wait_until_due(&self, config: &BackupSchedule, series: &Series, backend: &Backend) {
+    async fn wait_until_due(&self, target: &Target<'_>) {
+        let Target { config, series, backend, .. } = *target;
         let newest =
             self.alarm_after(ANSWER_TIMEOUT, &config.dir, newest_time(series.clone())).await;
         let Some(time) = newest else { return };
@@ -142,35 +182,58 @@ impl Schedule {
         };
         if self.alarm.borrow().is_none() {
             let age = time.elapsed().unwrap_or_default();
-            let _ = timeout(config.interval.saturating_sub(age), outdated).await;
+            let due = timeout(config.interval.saturating_sub(age), outdated);
+            self.follow_imports(target, due).await;
         }
     }
 
-    /// Takes one backup, and waits until the next is due.
-    async fn back_up_and_wait(
+    /// Takes a backup after each import, until the next regular backup is `due`.
+    async fn follow_imports(&self, target: &Target<'_>, due: impl Future) {
+        let (mut due, mut imports) = (pin!(async { drop(due.await) }), self.has_import.subscribe());
+        let (mut previous, mut pause) = (None, Duration::ZERO);
+        loop {
+            let imported = async {
+                sleep(pause).await;
+                drop(imports.wait_for(|it| *it).await);
+            };
+            tokio::select! {
+                biased;
+                () = &mut due => return,
+                () = imported => {}
+            }
+            let started = Instant::now();
+            match self.back_up(target, previous).await {
+                Ok(time) => (previous, pause) = (Some(time), pause_after(started.elapsed())),
+                Err(wait) => return timeout(wait, due).await.unwrap_or_default(),
+            }
+        }
+    }
+
+    /// Takes one backup, which may replace an earlier one. Returns its time, or else the wait
+    /// before the next attempt.
+    async fn back_up(
         &self,
-        config: &BackupSchedule,
-        series: &Series,
-        space: &Arc<Space>,
-        backend: &Backend,
-    ) {
-        let (started, attempt) = (Instant::now(), *self.moved_in.borrow());
-        let metrics = &backend.services.metrics;
+        target: &Target<'_>,
+        replaced: Option<SystemTime>,
+    ) -> Result<SystemTime, Duration> {
+        let Target { config, series, backend, .. } = *target;
+        let (started, metrics) = (Instant::now(), &backend.services.metrics);
+        self.has_import.send_replace(false);
         let taken = async {
             self.probe(config).await?;
             let seconds = self.data_bytes.load(Ordering::Relaxed) / BYTES_PER_SECOND_MIN;
-            let taking = take(backend, series.clone(), Arc::clone(space), config.retain);
+            let taking = take(target, replaced);
             self.alarm_after(Duration::from_secs(60 + seconds), &config.dir, taking).await
         };
-        let wait = match taken.await {
-            Ok(name) => {
-                let (path, elapsed) = (config.dir.join(name), started.elapsed());
+        match taken.await {
+            Ok(time) => {
+                let (path, elapsed) = (config.dir.join(series.name(time)), started.elapsed());
                 info!(path = %path.display(), ?elapsed, "wrote scheduled backup");
                 metrics.last_backup_s.set_time(SystemTime::now());
                 if self.alarm.send_replace(None).is_some() && self.alarm().is_none() {
                     info!(alarm = ALARM, "alarm cleared");
                 }
-                config.interval.saturating_sub(elapsed)
+                Ok(time)
             }
             Err(error) => {
                 metrics.backup_failures.add(1);
@@ -183,10 +246,9 @@ impl Schedule {
                     &config.dir,
                     &format!("{error:#}; retrying in {wait:?}; {advice}"),
                 );
-                wait
+                Err(wait)
             }
-        };
-        let _ = timeout(wait, self.wait_for_move(attempt)).await;
+        }
     }
 
     /// Creates a missing directory, and checks that a file can be created in it.
@@ -255,12 +317,9 @@ async fn attempt_in(series: Series, time: SystemTime) -> Option<u64> {
     offload(read).await.ok()?
 }
 
-async fn take(
-    backend: &Backend,
-    series: Series,
-    space: Arc<Space>,
-    retain: usize,
-) -> anyhow::Result<String> {
+async fn take(target: &Target<'_>, replaced: Option<SystemTime>) -> anyhow::Result<SystemTime> {
+    let (backend, retain) = (target.backend, target.config.retain);
+    let (series, space) = (target.series.clone(), Arc::clone(target.space));
     let (admin, deadline) = (&backend.admin, Instant::now() + START_TIMEOUT);
     // A restore takes the newest backup of a shard, so only its owner may write one.
     if let Some(shards) = &backend.services.shards {
@@ -292,8 +351,10 @@ async fn take(
             }
         }
         upload.finish()?;
-        series.retain(retain, time).context("it is stored, but older ones remain")?;
-        Ok(series.name(time))
+        let deleted = replaced.map_or(Ok(()), |old| series.delete_unless_held(old, retain));
+        let rotated = deleted.and_then(|()| series.retain(retain, time));
+        rotated.context("it is stored, but older ones remain")?;
+        Ok(time)
     };
     offload(store).await?
 }

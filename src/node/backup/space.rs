@@ -4,6 +4,9 @@
 //! space falls below the *reserve*, the node deletes its oldest backups. It never deletes the
 //! newest, or the largest that is held from before a loss of data. A backup that would itself take
 //! the reserve is skipped, or aborted. Every call blocks.
+//!
+//! The backups of routine flushes are deleted before all others, and displace no other backup. The
+//! remaining flush backups are deleted last.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -13,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::bail;
-use raftkv_archive::{Error, Generation, Series};
+use raftkv_archive::{Error, FlushSeries, Generation, Series, StoredFlush};
 use raftkv_config::{BackupSchedule, Config};
 use raftkv_frontends::Alarm;
 use tokio::sync::watch;
@@ -24,6 +27,8 @@ use crate::peers::contacts::Contacts;
 
 /// Backups of this total size are always allowed. Deleting them would not gain a log segment.
 const NEGLIGIBLE_BYTES: u64 = 4 << 20;
+/// The bytes of a backup that are written between two checks of the free space.
+pub(super) const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// How long a file system may take to report freed space. btrfs commits every 30 s.
 const REPORT_DELAY_MAX: Duration = Duration::from_secs(60);
 pub(super) const ADVICE: &str =
@@ -120,6 +125,12 @@ struct Stored {
     is_held: bool,
 }
 
+struct FlushBackup {
+    series: FlushSeries,
+    flush: StoredFlush,
+    is_routine: bool,
+}
+
 /// The space of one node's scheduled backups.
 pub(super) struct Space {
     disk: DataDisk,
@@ -155,8 +166,8 @@ impl Space {
         let newest = stored.last().map_or(0, |it| it.bytes);
         let expected = newest.max(self.aborted_bytes.load(Ordering::Relaxed));
         let expected = expected.min(self.disk.data_bytes.load(Ordering::Relaxed));
-        let held = largest_held(&stored).map_or(0, |at| stored[at].bytes);
-        let room = surplus + i128::from(total_bytes(&stored) - newest - held);
+        let flushed = flush_bytes(&self.list_flushes()?);
+        let room = surplus + i128::from(deletable_bytes(&stored) + flushed);
         if room < expected.into() && newest + expected > NEGLIGIBLE_BYTES {
             bail!(NoRoom);
         }
@@ -171,6 +182,26 @@ impl Space {
             bail!(NoRoom);
         }
         Ok(())
+    }
+
+    /// Fails if a flush backup of at most `bytes` would not fit. Deletes nothing.
+    pub(super) fn check_flush_start(&self, bytes: u64, is_routine: bool) -> anyhow::Result<()> {
+        let Some(surplus) = self.surplus_bytes().filter(|it| *it < bytes.into()) else {
+            return Ok(());
+        };
+        let (stored, mut flushes) = (self.list()?, self.list_flushes()?);
+        let total = total_bytes(&stored) + flush_bytes(&flushes) + bytes;
+        flushes.retain(|it| it.is_routine);
+        let freed = flush_bytes(&flushes) + if is_routine { 0 } else { deletable_bytes(&stored) };
+        if surplus + i128::from(freed) < bytes.into() && total > NEGLIGIBLE_BYTES {
+            bail!(NoRoom);
+        }
+        Ok(())
+    }
+
+    /// As [`Space::check_progress`], for a flush backup.
+    pub(super) fn check_flush_progress(&self, written_bytes: u64) -> anyhow::Result<()> {
+        if self.free_reserve(written_bytes)? { Ok(()) } else { bail!(NoRoom) }
     }
 
     /// Frees the reserve, and clears the alarm if it can. Returns the free bytes beyond the reserve
@@ -203,29 +234,47 @@ impl Space {
     fn free_reserve(&self, written_bytes: u64) -> Result<bool, Error> {
         let _deleting = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(mut surplus @ ..0) = self.surplus_bytes() else { return Ok(true) };
-        let mut stored = self.list()?;
-        let is_negligible =
-            |stored: &[Stored]| total_bytes(stored) + written_bytes <= NEGLIGIBLE_BYTES;
+        let (mut stored, mut flushes) = (self.list()?, self.list_flushes()?);
         while surplus < 0
-            && !is_negligible(&stored)
-            && let Some(at) = next_to_delete(&stored)
+            && total_bytes(&stored) + flush_bytes(&flushes) + written_bytes > NEGLIGIBLE_BYTES
         {
-            let Stored { series, time, bytes, .. } = stored.remove(at);
-            // Locked first, so that no check sees the freed space before the deletion is recorded.
-            let mut unreported = self.unreported.lock().unwrap_or_else(PoisonError::into_inner);
-            series.delete(time)?;
-            unreported.deletions.push((Instant::now(), bytes));
-            if let Some(free_bytes) = self.disk.free_bytes() {
-                unreported.add_to(free_bytes, Instant::now());
-            }
-            drop(unreported);
-            warn!(name = series.name(time), "deleted a backup to leave disk space for the log");
-            surplus += i128::from(bytes);
-            if series.name(time) == self.series.name(time) {
-                self.raise_alarm(stored.len());
-            }
+            let freed = if flushes.last().is_none_or(|it| !it.is_routine)
+                && let Some(at) = next_to_delete(&stored)
+            {
+                let Stored { series, time, bytes, .. } = stored.remove(at);
+                self.delete(&series.name(time), bytes, || series.delete(time))?;
+                if series.name(time) == self.series.name(time) {
+                    self.raise_alarm(stored.len());
+                }
+                bytes
+            } else if let Some(FlushBackup { series, flush, .. }) = flushes.pop() {
+                self.delete(&series.name(&flush), flush.bytes, || series.delete(&flush))?;
+                flush.bytes
+            } else {
+                return Ok(false);
+            };
+            surplus += i128::from(freed);
         }
-        Ok(surplus >= 0 || is_negligible(&stored))
+        Ok(true)
+    }
+
+    /// Runs the deletion of a backup, and records the space that it frees.
+    fn delete(
+        &self,
+        name: &str,
+        bytes: u64,
+        delete: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        // Locked first, so that no check sees the freed space before the deletion is recorded.
+        let mut unreported = self.unreported.lock().unwrap_or_else(PoisonError::into_inner);
+        delete()?;
+        unreported.deletions.push((Instant::now(), bytes));
+        if let Some(free_bytes) = self.disk.free_bytes() {
+            unreported.add_to(free_bytes, Instant::now());
+        }
+        drop(unreported);
+        warn!(name, "deleted a backup to leave disk space for the log");
+        Ok(())
     }
 
     fn raise_alarm(&self, count: usize) {
@@ -244,12 +293,31 @@ impl Space {
         }
     }
 
-    /// Lists this node's backups, beginning with those of the clusters that a restore has replaced.
-    fn list(&self) -> Result<Vec<Stored>, Error> {
+    /// Returns this node's series, first those of the clusters that a restore has replaced.
+    fn all_series(&self) -> Vec<Series> {
         let timeline = self.contacts.borrow().caller.clone().and_then(|it| it.standing.timeline);
         let replaced = timeline.iter().flat_map(|it| it.replaces.iter().rev());
+        replaced.map(|id| self.series.of_cluster(*id)).chain([self.series.clone()]).collect()
+    }
+
+    /// Lists the flush backups. The last one is the first to be deleted.
+    fn list_flushes(&self) -> Result<Vec<FlushBackup>, Error> {
+        let mut flushes = Vec::new();
+        for series in self.all_series().iter().rev().map(FlushSeries::beside) {
+            let all = series.list()?;
+            for flush in &all {
+                let (series, is_routine) = (series.clone(), flush.is_routine(&all));
+                flushes.push(FlushBackup { series, flush: *flush, is_routine });
+            }
+        }
+        flushes.sort_by_key(|it| it.is_routine);
+        Ok(flushes)
+    }
+
+    /// Lists the scheduled backups, oldest first.
+    fn list(&self) -> Result<Vec<Stored>, Error> {
         let mut stored = Vec::new();
-        for series in replaced.map(|id| self.series.of_cluster(*id)).chain([self.series.clone()]) {
+        for series in self.all_series() {
             for Generation { time, amount, is_held, .. } in
                 series.generations(self.config.retain)?
             {
@@ -280,6 +348,16 @@ fn next_to_delete(stored: &[Stored]) -> Option<usize> {
 
 fn total_bytes(stored: &[Stored]) -> u64 {
     stored.iter().map(|it| it.bytes).sum()
+}
+
+/// Returns the size of the scheduled backups, less those that are never deleted.
+fn deletable_bytes(stored: &[Stored]) -> u64 {
+    let held = largest_held(stored).map_or(0, |at| stored[at].bytes);
+    total_bytes(stored) - stored.last().map_or(0, |it| it.bytes) - held
+}
+
+fn flush_bytes(flushes: &[FlushBackup]) -> u64 {
+    flushes.iter().map(|it| it.flush.bytes).sum()
 }
 
 /// The error of a backup that would take the reserve.

@@ -26,7 +26,7 @@ use crate::process::clock;
 
 const STREAMS_MAX: usize = 8;
 /// The capacity of each of a stream's two queues.
-const CHUNKS_MAX: usize = 4;
+pub(super) const CHUNKS_MAX: usize = 4;
 /// How long a reader may take for one chunk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a backup waits for a recovering node. Every new node is recovering for a moment.
@@ -80,6 +80,16 @@ impl Streams {
         self.0.available_permits() < STREAMS_MAX
     }
 
+    /// Takes the slot of one stream, or returns the reason for a refusal.
+    pub(super) fn reserve(&self) -> Result<OwnedSemaphorePermit, String> {
+        Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
+            format!(
+                "this node is at its limit of {STREAMS_MAX} concurrent backups and exports; \
+                 retry later, or use another node"
+            )
+        })
+    }
+
     /// Implements [`Admin::backup`] and [`Admin::export`]. `frozen` runs [`freeze`] on the event
     /// loop once it is awaited.
     pub(crate) async fn start(
@@ -88,11 +98,9 @@ impl Streams {
         content: Content,
         frozen: impl Future<Output = Result<Frozen, Error>>,
     ) -> Result<Download, Error> {
-        let Ok(slot) = Arc::clone(&self.0).try_acquire_owned() else {
-            return Ok(Err(format!(
-                "this node is at its limit of {STREAMS_MAX} concurrent backups and exports; \
-                 retry later, or use another node"
-            )));
+        let slot = match self.reserve() {
+            Ok(slot) => slot,
+            Err(reason) => return Ok(Err(reason)),
         };
         if let Some(reason) = wait_until_healthy(node).await? {
             return Ok(Err(reason.to_owned()));
@@ -182,7 +190,7 @@ fn export_bytes(view: View, options: ExportOptions) -> io::Result<usize> {
 }
 
 /// Relays chunks, and closes both sides if the reader stalls.
-fn with_stall_timeout(mut chunks: mpsc::Receiver<Bytes>) -> mpsc::Receiver<Bytes> {
+pub(super) fn with_stall_timeout(mut chunks: mpsc::Receiver<Bytes>) -> mpsc::Receiver<Bytes> {
     let (sender, relayed) = mpsc::channel(CHUNKS_MAX);
     task::spawn(async move {
         while let Some(chunk) = chunks.recv().await

@@ -1,7 +1,8 @@
 //! Audit log: writes a line for each destructive or administrative command that is applied.
 //!
 //! A client that flushes in a loop must not push other lines out of the log. Beyond a limit per
-//! second, the calls of each command and user share one line, with their number and last index.
+//! second, the calls of each command and user share one line, with their number, and the index and
+//! the client of the last.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl AuditLog {
                 self.lines += 1;
                 write(&event);
             } else {
-                let key = (event.record.command, event.user.clone());
+                let key = (event.record.command, event.requester.user.clone());
                 event.record.calls += self.merged.get(&key).map_or(0, |old| old.record.calls);
                 self.merged.insert(key, event);
             }
@@ -54,13 +55,14 @@ impl Drop for AuditLog {
     }
 }
 
-fn write(AuditEvent { record, index, user }: &AuditEvent) {
+fn write(AuditEvent { record, index, requester }: &AuditEvent) {
     info!(
         command = record.command,
         arguments = Some(record.arguments.as_str()).filter(|text| !text.is_empty()),
         db = record.db,
-        user = user.as_ref().map(tracing::field::display),
+        user = requester.user.as_ref().map(tracing::field::display),
         index,
+        client = requester.client.as_ref().map(tracing::field::display),
         calls = Some(record.calls).filter(|calls| *calls > 1),
         "administrative command applied"
     );

@@ -530,6 +530,7 @@ impl Driver {
         let script = self.shared.script_monitor.running();
         facts.has_bulk_work = self.durability.is_taking_snapshot()
             || self.shared.backup_streams.is_active()
+            || self.shared.backup_schedule.flushes.is_writing()
             || script.is_some_and(|script| script.started.elapsed() >= LONG_SCRIPT);
         facts.alarms = alarms.flatten().chain(archive).chain(shards).collect();
         facts.shard_hold = self.shared.shards.as_ref().and_then(|shards| shards.not_ready());
@@ -589,6 +590,7 @@ impl Driver {
         let mut effects = self.effects.take().unwrap_or_default();
         self.replica.end_iteration(&mut ready, clock::now_us, &mut effects);
         self.telemetry.record(&mut effects, self.replica.raft(), self.now);
+        self.shared.backup_schedule.note_effects(&mut effects, &self.replica);
         self.monitor.handle(&effects);
         self.publisher.follow_shard(&self.replica, &self.shared)?;
         self.publisher.publish(&mut effects, is_watching, &mut self.replica, &self.shared);

@@ -16,7 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftkv_frontends::access::Access;
 use raftkv_frontends::backend::{
-    Admin, Backend, Download, NodeStatus, PeerOutcome, SessionCalls, SiteState, Slot, Store,
+    Admin, Backend, Download, FlushList, NodeStatus, PeerOutcome, SessionCalls, SiteState, Slot,
+    Store,
 };
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{
@@ -468,6 +469,18 @@ impl Admin for Handle {
 
     fn backup(&self, allows_stale: bool) -> Pending<'_, Download> {
         self.stream(Content::Backup { allows_stale })
+    }
+
+    fn flushes(&self) -> Pending<'_, Result<FlushList, String>> {
+        let NodeShared { backup_schedule, backup_streams, .. } = &*self.shared;
+        Box::pin(async { Ok(backup_schedule.flushes.list(backup_streams).await) })
+    }
+
+    fn backup_before_flush(&self, index: u64, db: Option<u8>) -> Pending<'_, Option<Download>> {
+        let NodeShared { backup_schedule, backup_streams, .. } = &*self.shared;
+        Box::pin(
+            async move { Ok(backup_schedule.flushes.download(backup_streams, index, db).await) },
+        )
     }
 
     fn export(&self, options: ExportOptions, with_length: bool) -> Pending<'_, Download> {

@@ -8,7 +8,7 @@ use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::{Garbage, View};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
-use super::applier::{AuditEvent, KeyCounts, Reload, Work};
+use super::applier::{AuditEvent, FlushEvent, KeyCounts, Reload, Work};
 use super::outbox::{OffloadedReads, Outcome, RequestId};
 use super::writes::ScriptWork;
 
@@ -74,4 +74,8 @@ pub struct Effects {
     pub rejected_entry: Option<EntryId>,
     /// The destructive and administrative commands that were applied.
     pub audit_events: Vec<AuditEvent>,
+    /// The flushes among them, with their keys. Like `garbage`, drop them on another thread.
+    pub flushes: Vec<FlushEvent>,
+    /// Whether an importer has finished, or has stopped for another reason.
+    pub has_stopped_import: bool,
 }

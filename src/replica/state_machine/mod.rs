@@ -67,7 +67,9 @@ use pause::Pause;
 use reads::{PendingRead, Reads};
 use writes::{Wakeups, Writes};
 
-pub use applier::{AuditEvent, Done, KeyCounts, Reload, ReloadError, Reloaded, Work};
+pub use applier::{
+    AuditEvent, Done, FlushEvent, KeyCounts, Reload, ReloadError, Reloaded, Requester, Work,
+};
 pub use control::{ArchiveDuty, ArchiveEnd, ArchiveTask, LocalFacts, TimelineControl, admits};
 pub use effects::Effects;
 pub use input::Input;
@@ -494,7 +496,9 @@ impl Replica {
         overwrite(&mut effects.publishers, std::mem::take(&mut cx.applier.publishers));
         effects.cache_reads = cx.applier.take_cache_reads();
         effects.key_counts = cx.applier.take_key_counts();
-        overwrite(&mut effects.audit_events, cx.applier.take_audit_events());
+        overwrite(&mut effects.audit_events, std::mem::take(&mut cx.applier.audit.events));
+        overwrite(&mut effects.flushes, std::mem::take(&mut cx.applier.audit.flushes));
+        effects.has_stopped_import = std::mem::take(&mut cx.applier.audit.has_stopped_import);
         overwrite(&mut effects.log_reads, cx.raft.take_log_reads());
         overwrite(&mut effects.election_events, cx.raft.take_election_events());
         effects.lost_peers.clear();
@@ -571,7 +575,7 @@ impl Replica {
     }
 
     fn finish_entry(&mut self, mut applied: Applied) {
-        self.applier.record(&mut applied, self.common.leader_term());
+        self.applier.record(&mut applied, self.common.leader_term(), &mut self.common.outbox);
         self.applier.end_span(&self.common.raft);
         self.control.monitor.note_applied(self.applier.keyspace(), &self.common.clock);
         if self.pause.is_active() {

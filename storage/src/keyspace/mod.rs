@@ -38,7 +38,7 @@ mod spec;
 mod users;
 mod values;
 
-pub use db::audit::Audited;
+pub use db::audit::{AuditTrail, Audited, Flushed};
 pub use db::changes;
 pub use db::cluster_state::ClusterState;
 pub use db::database::Garbage;

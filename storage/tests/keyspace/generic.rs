@@ -185,6 +185,7 @@ fn flushed_keys_are_returned_as_garbage() {
     let mut db = Db::new();
     assert!(db.keyspace.take_garbage().is_none());
     db.script("MSET a 1 b 2 -> OK\nEXPIRE a 5 -> 1\nFLUSHALL -> OK");
+    assert_eq!(db.keyspace.take_audited().unwrap().flushes[0].keys(), 2);
     db.script("SET c 3 -> OK\nFLUSHALL -> OK\nFLUSHALL -> OK");
     let mut count = 0;
     while db.keyspace.take_garbage().is_some() {

@@ -103,7 +103,7 @@ fn assert_routes_are_closed(node: &Node) {
                 is_probe || needs_only_login || [403, 405].contains(&nobody),
                 "{line}: {nobody}"
             );
-            let is_admin = ["/backup", "/export", "/import"].contains(&&*path)
+            let is_admin = ["/backup", "/backup/flushes", "/export", "/import"].contains(&&*path)
                 || path.starts_with("/cluster/")
                     && !["/cluster/status", "/cluster/site"].contains(&&*path);
             assert_eq!(app == 403, is_admin, "{line}");

@@ -1,4 +1,5 @@
 //! `GET /backup` and `GET /export`: stream a backup or an RDB file from this node.
+//! `GET /backup/flushes` lists the backups that the node has stored from before flushes.
 
 use std::io;
 use std::sync::Arc;
@@ -9,10 +10,12 @@ use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
+use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::rdb_file::{ExportOptions, Format};
 use tokio::sync::mpsc;
 
 use super::admin::refuse_browsers;
+use crate::backend::FlushList;
 use crate::http::access::auth::{Needs, Requester};
 use crate::http::app::App;
 use crate::http::message::error::Failure;
@@ -26,11 +29,17 @@ use crate::services::metrics::Metrics;
     params(("stale" = Option<bool>, Query,
             description = "Accepts this node's state, which may lack recent writes. Without a \
                            quorum it needs the header `Raftkv-Node-Token`"),
+           ("before_flush" = Option<u64>, Query,
+            description = "Takes no new backup, but returns the stored one from before the flush \
+                           with this index. For a FLUSHDB, it has only that database"),
+           ("db" = Option<u8>, Query, maximum = 15,
+            description = "With `before_flush`: the database of the FLUSHDB"),
            ("shard" = Option<u16>, Query,
             description = "The shard to back up. A sharded deployment requires it")),
     responses(
         (status = 200, description = "The file, streamed", body = schema::Binary,
          content_type = "application/octet-stream"),
+        (status = 404, description = "`not_found`: this node has no backup of that flush"),
         (status = 409, description = "`refused`: a backup is not possible now"),
     )
 )]
@@ -41,8 +50,16 @@ pub(crate) async fn backup(
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
     refuse_browsers(&headers)?;
-    let [stale, shard] = params::query(&uri, ["stale", "shard"])?;
+    let [stale, shard, flush, db] = params::query(&uri, ["stale", "shard", "before_flush", "db"])?;
     shards::check_shard(&app.backend.services, shard.as_deref(), &uri)?;
+    match (flush, &stale, &db) {
+        (Some(flush), None, _) => return before_flush(&app, &requester, &flush, db).await,
+        (None, _, None) => {}
+        _ => {
+            let message = "db needs before_flush, and before_flush excludes stale";
+            return Err(Failure::Invalid("invalid_query", message.into()));
+        }
+    }
     let allows_stale = match stale.as_deref() {
         None | Some(b"false" | b"0") => false,
         Some(b"true" | b"1" | b"") => true,
@@ -56,6 +73,47 @@ pub(crate) async fn backup(
     requester.login.audit("backup");
     let started = app.backend.admin.backup(allows_stale).await.map_err(Failure::Store)?;
     respond(&app, &requester, started, Some(Arc::clone(&app.metrics)))
+}
+
+async fn before_flush(
+    app: &App,
+    requester: &Requester,
+    index: &[u8],
+    db: Option<Bytes>,
+) -> Result<Response, Failure> {
+    let index = params::number(index, 0, u64::MAX).ok_or_else(|| {
+        Failure::Invalid("invalid_query", "before_flush must be a log index".into())
+    })?;
+    let db = db.map(|db| params::database(Some(&db))).transpose()?.map(DbIndex::get);
+    requester.login.audit("backup");
+    let stored = app.backend.admin.backup_before_flush(index, db).await.map_err(Failure::Store)?;
+    let started = stored.ok_or_else(|| {
+        let message = "this node has no backup of that flush; GET /backup/flushes lists them";
+        Failure::Command(StatusCode::NOT_FOUND, "not_found", message.to_owned())
+    })?;
+    respond(app, requester, started, None)
+}
+
+/// List the backups from before flushes
+#[utoipa::path(
+    get, path = "/backup/flushes", tag = "cluster", operation_id = "list_flushes",
+    params(schema::Shard),
+    responses(
+        (status = 200, description = "The flushes that this node knows", body = FlushList),
+        (status = 409, description = "`refused`: the backups cannot be listed now"),
+    )
+)]
+pub(crate) async fn flushes(
+    State(app): State<Arc<App>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Failure> {
+    refuse_browsers(&headers)?;
+    let [shard] = params::query(&uri, ["shard"])?;
+    shards::check_shard(&app.backend.services, shard.as_deref(), &uri)?;
+    let listed = app.backend.admin.flushes().await.map_err(Failure::Store)?;
+    let text = serde_json::to_string(&listed.map_err(Failure::Refused)?);
+    Ok(response::json(StatusCode::OK, text.expect("the list has only numbers and text")))
 }
 
 /// Download an RDB file

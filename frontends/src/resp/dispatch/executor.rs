@@ -402,14 +402,14 @@ impl<'a> Executor<'a> {
         if self.is_standalone {
             batch.set_forwardable();
         }
+        if batch.needs_client() {
+            self.name_client(batch);
+        }
         // Replies from another node are copies of the stored values, so any may need much memory.
         let is_remote = batch.is_forwardable() && self.cluster.role != Role::Leader;
         let needs_reservation = is_remote || batch.may_need_reservation();
         let reservation = needs_reservation.then(|| self.context.new_reservation())??;
         batch.set_reservation(reservation.clone());
-        if batch.is_speculative() {
-            self.name_client(batch);
-        }
         Some(reservation)
     }
 

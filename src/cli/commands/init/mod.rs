@@ -19,7 +19,7 @@ mod texts;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
-use raftkv_archive::Keys;
+use raftkv_archive::{Keys, Location};
 use raftkv_storage::types::NodeId;
 
 use self::changes::Changes;
@@ -70,6 +70,10 @@ pub(crate) struct InitArgs {
     /// /etc/raftkv/backup.key, so that the existing backups can still be restored
     #[arg(long, value_name = "FILE", group = "change")]
     backup_key: Option<PathBuf>,
+    /// Also keep a log archive in a new cluster, for a restore to any point in time:
+    /// s3://BUCKET/PREFIX, or a directory that all nodes share. The key of the backups encrypts it
+    #[arg(long, value_name = "URL", conflicts_with = "new_password")]
+    archive: Option<Location>,
     /// Rehearse on this machine: all paths lie in DIR, HOST defaults to 127.0.0.1, and nodes that
     /// share an address get consecutive ports
     #[arg(long)]

@@ -60,6 +60,8 @@ pub(super) struct Cluster {
     pub(super) added: Vec<Node>,
     /// What the certificates of the added nodes name, in the same order.
     pub(super) subjects: Vec<Subject>,
+    /// The log archive of the nodes that get a new file.
+    pub(super) archive: Option<String>,
 }
 
 pub(super) fn peers_in(admin: &ToolConfig) -> anyhow::Result<Peers> {
@@ -115,6 +117,7 @@ impl Cluster {
         let usual = siblings.map(|node| node.ports).min_by_key(|ports| ports[2]);
         let moved = args.nodes.iter().filter(|_| args.moves).map(|subject| subject.name);
         moved.chain(args.retired()).try_for_each(|id| self.retire(id))?;
+        self.archive = self.choose_archive(args)?;
         let given = [args.resp_port, args.http_port, args.grpc_port];
         for subject in &args.nodes {
             self.check_id(subject.name)?;
@@ -140,6 +143,29 @@ impl Cluster {
             );
         }
         Ok(self)
+    }
+
+    /// An added node takes the archive of the others, which would have a gap whenever it leads.
+    fn choose_archive(&self, args: &InitArgs) -> anyhow::Result<Option<String>> {
+        let Some(location) = &args.archive else {
+            let of_node = |node: &Node| Some(self.load_file(node.id)?.get("archive")?.to_owned());
+            return Ok(self.kept.iter().find_map(of_node).filter(|_| self.retired.is_empty()));
+        };
+        ensure!(
+            self.is_new,
+            "--archive: {} has a cluster; add the key archive to each node's {NODE_FILE}, and \
+             restart the nodes one at a time",
+            self.out.display()
+        );
+        let Some(path) = location.as_path() else { return Ok(Some(location.to_string())) };
+        let relative =
+            "--archive: give the absolute path at which every server mounts the directory";
+        ensure!(self.is_local || path.is_absolute(), CodedError::usage(relative));
+        let path = std::path::absolute(path).context("--archive")?;
+        let text = path.to_str().filter(|it| !it.contains(char::is_control));
+        Ok(Some(
+            text.context("--archive: the path must be UTF-8 without control characters")?.into(),
+        ))
     }
 
     fn check_directory(&self, args: &InitArgs) -> anyhow::Result<()> {
@@ -333,7 +359,18 @@ impl Cluster {
             "this is a new cluster; to add to an existing one, give --add and that cluster's --out"
                 .to_owned()
         });
-        loopback.into_iter().chain(small).chain(new).collect()
+        let archive = self.archive.as_ref().and_then(|url| match url.starts_with("s3://") {
+            true => Some(format!(
+                "each new node needs credentials for {url}; see 'raftkv serve --help'"
+            )),
+            false => (!self.is_local).then(|| {
+                format!(
+                    "every server must mount the same {url}, and name it in ReadWritePaths= in a \
+                     drop-in of raftkv.service"
+                )
+            }),
+        });
+        loopback.into_iter().chain(small).chain(new).chain(archive).collect()
     }
 }
 

@@ -49,6 +49,9 @@ pub(super) fn node_file(cluster: &Cluster, node: &Node) -> String {
         [PASSWORD, CA, "node.pem", "node.key", BACKUP_KEY]
             .map(|name| string(format_args!("{etc}/{name}")));
     let (address, peers) = (address_lines(cluster, host), peer_table(&cluster.contacts()));
+    let archive = cluster.archive.as_ref().map_or_else(String::new, |url| {
+        format!("\n# The log archive, which has the same key.\narchive = {}\n", string(url))
+    });
     format!(
         r#"# Node {id}. Each key is a flag of `raftkv serve`. Restart the node after a change.
 
@@ -78,7 +81,7 @@ backup-dir = {backups}
 backup-interval = "1h"
 backup-retain = 24
 archive-key-file = {backup_key}
-"#
+{archive}"#
     )
 }
 

@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use raftkv_raft::Raft;
-use raftkv_storage::keyspace::Audited;
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::{AuditTrail, Audited, Flushed};
 use raftkv_storage::types::{EntryId, Index};
 
 /// Bounds the events of a caller that never takes them. An iteration applies far fewer entries.
@@ -18,38 +18,60 @@ const EVENTS_MAX: usize = 1 << 16;
 pub struct AuditEvent {
     pub record: Audited,
     pub index: Index,
-    /// The user's name as printable ASCII, if this node proposed the entry.
-    pub user: Option<String>,
+    pub requester: Requester,
 }
 
-/// Returns the user who sent a batch, if its commands are audited.
-pub(crate) fn audited_user(batch: &Batch) -> Option<String> {
-    let caller = batch.caller().filter(|_| batch.is_audited())?;
-    Some(caller.name().escape_ascii().to_string())
-}
-
+/// A flush that was applied.
 #[derive(Debug)]
-pub(super) struct Audit {
-    /// The users of unapplied proposals, in log order. They outlast the leadership, because the
-    /// next leader may commit the entries.
-    users: VecDeque<(EntryId, String)>,
+pub struct FlushEvent {
+    pub flushed: Flushed,
+    pub entry: EntryId,
+    pub requester: Requester,
+}
+
+/// Who has sent an entry's commands, as printable ASCII. Only the entry's proposer knows that.
+#[derive(Clone, Debug, Default)]
+pub struct Requester {
+    pub user: Option<String>,
+    /// The client's address.
+    pub client: Option<String>,
+}
+
+/// Returns who has sent a batch, if its commands are audited.
+pub(crate) fn audited_requester(batch: &Batch) -> Option<Box<Requester>> {
+    if !batch.is_audited() {
+        return None;
+    }
+    let user = batch.caller().map(|caller| caller.name().escape_ascii().to_string());
+    let address =
+        batch.client().and_then(|it| it.split(' ').find_map(|it| it.strip_prefix("addr=")));
+    let client = address.map(|address| address.as_bytes().escape_ascii().to_string());
+    Some(Box::new(Requester { user, client }))
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    /// The requesters of unapplied proposals, in log order. They outlast the leadership, because
+    /// the next leader may commit the entries.
+    requesters: VecDeque<(EntryId, Box<Requester>)>,
     /// The last entry that is a replay.
     replayed: EntryId,
     was_recovering: bool,
-    events: Vec<AuditEvent>,
+    pub(crate) events: Vec<AuditEvent>,
+    pub(crate) flushes: Vec<FlushEvent>,
+    pub(crate) has_stopped_import: bool,
 }
 
 impl Audit {
     pub(super) fn new(raft: &Raft) -> Self {
-        let (replayed, was_recovering) = (raft.last(), raft.is_recovering());
-        Self { users: VecDeque::new(), replayed, was_recovering, events: Vec::new() }
+        Self { replayed: raft.last(), was_recovering: raft.is_recovering(), ..Self::default() }
     }
 
-    /// Records the user of the entry that was just appended.
-    pub(super) fn note_proposal(&mut self, entry: EntryId, user: Option<String>) {
-        if let Some(user) = user {
-            while self.users.pop_back_if(|(old, _)| old.index >= entry.index).is_some() {}
-            self.users.push_back((entry, user));
+    /// Records the requester of the entry that was just appended.
+    pub(crate) fn note_proposal(&mut self, entry: EntryId, requester: Option<Box<Requester>>) {
+        if let Some(requester) = requester {
+            while self.requesters.pop_back_if(|(old, _)| old.index >= entry.index).is_some() {}
+            self.requesters.push_back((entry, requester));
         }
     }
 
@@ -61,20 +83,27 @@ impl Audit {
         }
     }
 
-    pub(super) fn note_applied(&mut self, entry: EntryId, records: Vec<Audited>) {
-        let mut user = None;
-        while let Some((id, name)) = self.users.pop_front_if(|(id, _)| id.index <= entry.index) {
-            user = (id == entry).then_some(name);
+    /// Returns the trail if it causes no events. It may hold many keys.
+    pub(super) fn note_applied(
+        &mut self,
+        entry: EntryId,
+        trail: Option<Box<AuditTrail>>,
+    ) -> Option<Box<AuditTrail>> {
+        let mut requester = None;
+        while let Some((id, it)) = self.requesters.pop_front_if(|(id, _)| id.index <= entry.index) {
+            requester = (id == entry).then_some(it);
         }
-        if records.is_empty() || user.is_none() && entry <= self.replayed {
-            return;
+        let trail = trail?;
+        if requester.is_none() && entry <= self.replayed || self.events.len() >= EVENTS_MAX {
+            return Some(trail);
         }
-        let event = |record| AuditEvent { record, index: entry.index, user: user.clone() };
-        let capacity = EVENTS_MAX - self.events.len();
-        self.events.extend(records.into_iter().take(capacity).map(event));
-    }
-
-    pub(super) fn take(&mut self) -> Vec<AuditEvent> {
-        std::mem::take(&mut self.events)
+        let AuditTrail { records, flushes, has_stopped_import } = *trail;
+        let (requester, index) = (*requester.unwrap_or_default(), entry.index);
+        let event = |record| AuditEvent { record, index, requester: requester.clone() };
+        self.events.extend(records.into_iter().map(event));
+        let event = |flushed| FlushEvent { flushed, entry, requester: requester.clone() };
+        self.flushes.extend(flushes.into_iter().map(event));
+        self.has_stopped_import |= has_stopped_import;
+        None
     }
 }

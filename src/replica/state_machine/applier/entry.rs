@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::command::Reads;
 use raftkv_storage::keyspace::containment::{Diagnosis, Fingerprint};
 use raftkv_storage::keyspace::panics::{self, NOT_EXECUTED};
-use raftkv_storage::keyspace::{Audited, Keyspace, Lookups, Reply};
+use raftkv_storage::keyspace::{AuditTrail, Keyspace, Lookups, Reply};
 use raftkv_storage::types::{Entry, EntryId, Payload};
 
 use crate::state_machine::outbox::RequestId;
@@ -69,7 +69,7 @@ pub(crate) struct Applied {
     /// The same for hash fields.
     pub(super) expired_fields: u64,
     pub(super) evicted: u64,
-    pub(super) audited: Vec<Audited>,
+    pub(super) audited: Option<Box<AuditTrail>>,
 }
 
 /// An expensive entry and the keyspace to apply it to, for a worker thread.

@@ -38,7 +38,7 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::pubsub::{Audience, Message, Messages};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Lookups};
-use raftkv_storage::types::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
+use raftkv_storage::types::{Entry, Index, Payload, SnapshotMeta, Term};
 
 use super::build_window::step_elements;
 use super::outbox::Outbox;
@@ -49,8 +49,8 @@ use budget::Budget;
 use key_counts::KeyCounter;
 use origins::ForwardedOrigins;
 
-pub use audit::AuditEvent;
-pub(super) use audit::audited_user;
+pub(super) use audit::audited_requester;
+pub use audit::{AuditEvent, FlushEvent, Requester};
 pub(super) use entry::{Applied, Part, PendingWrite};
 pub use entry::{Done, Work};
 pub(super) use fork::Fork;
@@ -89,7 +89,7 @@ pub(crate) struct Applier {
     logged_level: FeatureLevel,
     budget: Budget,
     key_counter: KeyCounter,
-    audit: Audit,
+    pub(super) audit: Audit,
 }
 
 impl Applier {
@@ -264,8 +264,15 @@ impl Applier {
     }
 
     /// Adds an applied entry to the audit events, the key statistics and the relayed messages.
-    pub(super) fn record(&mut self, applied: &mut Applied, leader_term: Option<Term>) {
-        self.audit.note_applied(applied.entry, std::mem::take(&mut applied.audited));
+    pub(super) fn record(
+        &mut self,
+        applied: &mut Applied,
+        leader_term: Option<Term>,
+        outbox: &mut Outbox,
+    ) {
+        if let Some(unused) = self.audit.note_applied(applied.entry, applied.audited.take()) {
+            outbox.discard(unused);
+        }
         self.key_counter.add_entry(applied, leader_term);
         let messages = self.messages.list.len() + self.keyspace.messages().count();
         if messages > self.publishers.last().map_or(0, |(_, end)| *end) {
@@ -277,10 +284,6 @@ impl Applier {
         {
             self.relayed.extend(messages.into_iter().map(|it| (applied.entry.term, it)));
         }
-    }
-
-    pub(super) fn note_proposal(&mut self, entry: EntryId, user: Option<String>) {
-        self.audit.note_proposal(entry, user);
     }
 
     pub(super) fn add_lookups(&mut self, lookups: Lookups) {
@@ -447,10 +450,6 @@ impl Applier {
     /// Takes the cache keys that clients have read; `None` while a worker has the keyspace.
     pub(super) fn take_cache_reads(&mut self) -> Option<Vec<KeyId>> {
         if self.is_offloaded() { None } else { self.keyspace.take_cache_reads() }
-    }
-
-    pub(super) fn take_audit_events(&mut self) -> Vec<AuditEvent> {
-        self.audit.take()
     }
 
     /// Moves large deleted values to the outbox.

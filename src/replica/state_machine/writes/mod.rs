@@ -28,7 +28,7 @@ use raftkv_storage::keyspace::waits::{BlockedCall, WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{Keyspace, Reply, reshard};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
-use super::applier::{Applied, Applier, Part, PendingWrite, audited_user};
+use super::applier::{Applied, Applier, Part, PendingWrite, audited_requester};
 use super::build_window::step_elements;
 use super::context::{Common, ReplicaContext};
 use super::leadership::last_step;
@@ -198,7 +198,7 @@ impl Writes {
         header: EntryHeader,
         cx: &mut ReplicaContext<'_>,
     ) -> bool {
-        let (user, bytes, origin) = (audited_user(&batch), batch.size(), batch.origin());
+        let (requester, bytes, origin) = (audited_requester(&batch), batch.size(), batch.origin());
         let (keyspace, is_transaction) = (cx.applier.keyspace(), batch.is_atomic());
         let growth = keyspace.defers_eviction().then(|| keyspace.estimate_growth(&batch));
         let (mut leading_reads, payload) = batch.into_parts(header);
@@ -217,7 +217,7 @@ impl Writes {
                     script_replies: None,
                     parts: Vec::new(),
                 });
-                cx.applier.note_proposal(entry, user);
+                cx.applier.audit.note_proposal(entry, requester);
                 self.learners.note_entry(entry.index, bytes);
                 if let Some(growth) = growth {
                     self.backpressure.note_entry(growth, cx);

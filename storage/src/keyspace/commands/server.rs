@@ -75,7 +75,7 @@ fn dbsize(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
 fn flushall(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     validate_flush(args.from(0))?;
     check_whole_databases(writer, DbIndex::all())?;
-    record_flush(writer, writer.reader().tables.keys());
+    record_flush(writer, None, writer.reader().tables.keys());
     if let Some(database) = writer.database.change() {
         database.clear();
     }
@@ -85,19 +85,17 @@ fn flushall(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn flushdb(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     validate_flush(args.from(0))?;
     check_whole_databases(writer, std::iter::once(writer.db))?;
-    record_flush(writer, writer.reader().store.len());
+    record_flush(writer, Some(writer.db), writer.reader().store.len());
     writer.database.change().ok_or(Reply::Null)?.clear_one(writer.db);
     Ok(Reply::Ok)
 }
 
-/// Records a flush that is about to delete `keys` keys.
-fn record_flush(writer: &mut Writer<'_>, keys: usize) {
-    let index = writer.index;
-    if keys > 0
-        && writer.database.cluster().level.records_flushes()
-        && let Some(database) = writer.database.change()
-    {
-        database.cluster_mut().flushed_at = index;
+/// Records a flush that is about to delete `keys` keys from one database, or from all.
+fn record_flush(writer: &mut Writer<'_>, db: Option<DbIndex>, keys: usize) {
+    let Some(database) = writer.database.change() else { return };
+    database.audit_flush(db, writer.now, writer.log_index);
+    if keys > 0 && database.cluster().level.records_flushes() {
+        database.cluster_mut().flushed_at = writer.index;
     }
 }
 

@@ -32,7 +32,8 @@ pub(crate) struct ChangeRecorder {
     pub(crate) changes: Changes,
     pub(crate) feed: Recorder,
     pub(crate) messages: MessageLog,
-    pub(crate) audit: AuditTrail,
+    /// `None` if it is empty, as it is after most entries.
+    pub(crate) audit: Option<Box<AuditTrail>>,
     pub(crate) expired_keys: u64,
     pub(crate) expired_fields: u64,
     pub(crate) evicted_keys: u64,
@@ -44,7 +45,7 @@ pub(crate) struct Savepoint {
     changed: u64,
     feed: recorder::Savepoint,
     messages: [usize; 2],
-    audit: AuditTrail,
+    audit: Option<Box<AuditTrail>>,
     expired_keys: u64,
     expired_fields: u64,
     evicted_keys: u64,

@@ -6,6 +6,7 @@
 
 use std::any::Any;
 
+use super::audit::{AuditTrail, Flushed};
 use super::change_recorder::{self, ChangeRecorder};
 use super::cluster_state::ClusterState;
 use super::defragment::{Cursor, Progress};
@@ -339,6 +340,23 @@ impl Database {
             self.tables.get_mut(db).shift_deadlines(by_ms);
         }
         self.recorder.changes.note_all();
+    }
+
+    pub(crate) fn audit_trail(&mut self) -> &mut AuditTrail {
+        self.recorder.audit.get_or_insert_default()
+    }
+
+    /// Adds the keys of one database, or of all, to the audit trail before a flush removes them.
+    pub(crate) fn audit_flush(&mut self, db: Option<DbIndex>, time_ms: u64, log_index: Index) {
+        if self.is_speculative {
+            return;
+        }
+        let tables = db.map_or_else(|| self.tables.clone(), |db| self.tables.only(db));
+        let (db, cluster) = (db.map(DbIndex::get), self.cluster.clone());
+        let flushed = Flushed { db, time_ms, log_index, tables, cluster };
+        if let Some(smaller) = self.audit_trail().push_flush(flushed).filter(|it| it.keys() > 0) {
+            self.discard(smaller);
+        }
     }
 
     /// Empties all databases in bounded time. As in Redis, that drops their search indexes.

@@ -210,6 +210,13 @@ impl Tables {
         old
     }
 
+    /// Returns a clone in which all other databases are empty.
+    pub(super) fn only(&self, db: DbIndex) -> Self {
+        let mut only = Self::default();
+        *only.get_mut(db) = self.get(db).clone();
+        only
+    }
+
     pub(super) fn take_all(&mut self) -> Self {
         Self { all: std::mem::take(&mut self.all), cache: None }
     }

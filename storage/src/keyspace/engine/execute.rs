@@ -363,7 +363,7 @@ pub(super) fn call_supervised(
                 && let Access::Apply(database) = &mut writer.database
                 && let Some(record) = record(args.from(0), writer.db)
             {
-                database.recorder.audit.push(record);
+                database.audit_trail().push(record);
             }
             result
         }

@@ -15,7 +15,7 @@ use super::requests::admin::AdminEntry;
 use super::view::View;
 use super::{execute, key_miss, memory};
 use crate::keyspace::commands::streams::read;
-use crate::keyspace::db::audit::Audited;
+use crate::keyspace::db::audit::AuditTrail;
 use crate::keyspace::db::changes::Changes;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::database::{Database, Garbage};
@@ -145,7 +145,8 @@ impl Keyspace {
     }
 
     /// Takes the destructive and administrative commands that were applied since the last call.
-    pub fn take_audited(&mut self) -> Vec<Audited> {
+    /// Until then, the keys that a flush has removed stay in memory.
+    pub fn take_audited(&mut self) -> Option<Box<AuditTrail>> {
         self.database.recorder.audit.take()
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use super::read_report::ReadReport;
 use super::reads::Reads;
 use super::{blame, execute};
+use crate::keyspace::db::audit::Flushed;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::db::reader::Reader;
@@ -24,6 +25,12 @@ pub struct View {
 }
 
 impl View {
+    /// Returns the state just before a flush. For a FLUSHDB, all other databases are empty.
+    #[must_use]
+    pub fn before(Flushed { time_ms, log_index, tables, cluster, .. }: Flushed) -> Self {
+        Self { state: Snapshot { tables, cluster, now: time_ms, applied: log_index }, changed: 0 }
+    }
+
     /// As [`Keyspace::read`](super::keyspace::Keyspace::read).
     #[must_use]
     pub fn read(&self, reads: &Reads, clock_ms: u64) -> Vec<Reply> {

@@ -1,6 +1,6 @@
 //! The trait methods that both mock stores implement alike, and the types that those methods name.
 
-pub(crate) use raftkv_frontends::backend::{Download, PeerOutcome, SiteState};
+pub(crate) use raftkv_frontends::backend::{Download, FlushList, PeerOutcome, SiteState};
 pub(crate) use raftkv_frontends::console::NodeState;
 pub(crate) use raftkv_storage::health::{AdminAction, NotReady};
 pub(crate) use raftkv_storage::keyspace::acl::{Caller, Change};
@@ -99,6 +99,18 @@ macro_rules! admin_defaults {
 
         fn backup(&self, _allows_stale: bool) -> Pending<'_, defaults::Download> {
             Box::pin(async { Ok(Err("this store cannot be backed up".to_owned())) })
+        }
+
+        fn flushes(&self) -> Pending<'_, Result<defaults::FlushList, String>> {
+            Box::pin(async { Ok(Ok(defaults::FlushList::default())) })
+        }
+
+        fn backup_before_flush(
+            &self,
+            _index: u64,
+            _db: Option<u8>,
+        ) -> Pending<'_, Option<defaults::Download>> {
+            Box::pin(async { Ok(None) })
         }
 
         fn export(

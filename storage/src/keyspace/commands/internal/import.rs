@@ -122,7 +122,11 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if tracks_writes && record.shared_dbs.is_empty() && record.failure.is_none() {
         record.unshared_until = writer.index;
     }
-    writer.database.change().ok_or(Reply::Null)?.cluster_mut().imports.insert(id, record);
+    let database = writer.database.change().ok_or(Reply::Null)?;
+    database.cluster_mut().imports.insert(id, record);
+    if flags & PAUSES != 0 {
+        database.audit_trail().has_stopped_import = true;
+    }
     if tracks_writes && flags & BEGINS != 0 {
         discard_staged(writer, id);
     }
@@ -156,9 +160,10 @@ fn discard_staged(writer: &mut Writer<'_>, id: u64) {
 /// `import.end id token`: forgets a finished import.
 fn end(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (id, token) = (number(args, 0)?, number(args, 1)?);
-    let imports = &mut writer.database.change().ok_or(Reply::Null)?.cluster_mut().imports;
-    if imports.get(id).is_some_and(|record| record.token == token) {
-        imports.remove(id);
+    let database = writer.database.change().ok_or(Reply::Null)?;
+    if database.cluster().imports.get(id).is_some_and(|record| record.token == token) {
+        database.cluster_mut().imports.remove(id);
+        database.audit_trail().has_stopped_import = true;
     }
     Ok(Reply::Ok)
 }

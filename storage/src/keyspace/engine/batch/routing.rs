@@ -84,8 +84,16 @@ impl Batch {
         }
     }
 
-    /// Describes the client for operators, in case a script of the batch runs for long. The text is
-    /// forwarded, but not logged.
+    /// Returns whether the server's log may have to name the client: for a script that runs for
+    /// long, or for an audited command.
+    #[inline]
+    #[must_use]
+    pub fn needs_client(&self) -> bool {
+        self.is_speculative() || self.is_audited()
+    }
+
+    /// Describes the client for operators, with fields of CLIENT LIST. The text is forwarded, but
+    /// not logged.
     pub fn set_client(&mut self, description: Arc<str>) {
         self.extras.get_or_insert_default().client = Some(description);
     }

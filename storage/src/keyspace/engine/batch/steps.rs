@@ -108,7 +108,7 @@ impl Batch {
         } else if let Some(first) = kept.first() {
             let mut first = Self::clone(&first.batch);
             first.routing.inherit(&mut self.routing);
-            if let Some(client) = self.client().filter(|_| first.is_speculative()) {
+            if let Some(client) = self.client().filter(|_| first.needs_client()) {
                 first.set_client(Arc::clone(client));
             }
             // An earlier attempt may have run more steps, so a retry is logged even if it reads.

@@ -391,6 +391,9 @@ impl Speculation {
         if let Some(caller) = batch.caller().filter(|_| effects.is_audited()) {
             effects.set_caller(caller.clone().into());
         }
+        if let Some(client) = batch.client().filter(|_| effects.is_audited()) {
+            effects.set_client(client.clone());
+        }
         self.tip.applied = index;
         self.entry_bytes += effects.size();
         Evaluated { effects: Some(effects), replies }
