@@ -30,6 +30,7 @@ mod defences;
 mod departures;
 mod deployment;
 mod dev;
+mod diagnosis;
 mod differential;
 mod disk_loss;
 mod disk_space;

@@ -94,6 +94,13 @@ pub trait Admin: Send + Sync + 'static {
     /// of them can be reached.
     fn control_peer_clients(&self, words: Vec<Bytes>, needs_all: bool) -> Pending<'_, PeerOutcome>;
 
+    /// Sends a [query](super::SessionCalls::answer_query) to another member. Returns `None` within
+    /// a few seconds if the member is down, hangs, or runs a release without queries.
+    fn query_member(&self, member: NodeId, words: Vec<Bytes>) -> Pending<'_, Option<Reply>>;
+
+    /// As [`Admin::query_member`], for all other members at once.
+    fn query_peers(&self, words: Vec<Bytes>) -> Pending<'_, Vec<(NodeId, Option<Reply>)>>;
+
     /// Starts a backup. Unless `allows_stale`, it has every write acknowledged before the call.
     fn backup(&self, allows_stale: bool) -> Pending<'_, Download>;
 

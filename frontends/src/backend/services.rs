@@ -111,6 +111,12 @@ pub trait SessionCalls: Send + Sync {
         Box::pin(async { Reply::Integer(0) })
     }
 
+    /// Returns this node's part of a reply that another member gathers from the whole cluster. The
+    /// first word is the kind of query. An unknown kind gets an error.
+    fn answer_query(&self, _words: Vec<Bytes>) -> Pin<Box<dyn Future<Output = Reply> + Send + '_>> {
+        Box::pin(async { Reply::error("ERR unknown query") })
+    }
+
     /// Returns the words that give another member the rest of the cluster's pause, if there is one.
     fn cluster_pause(&self) -> Option<Vec<Bytes>> {
         None

@@ -171,6 +171,9 @@ impl Server {
             spawn("monitor", |shared| {
                 boxed(async move { shared.monitors.run(&shared.access, &shared.backend).await })
             });
+            spawn("monitor relay", |shared| {
+                boxed(async move { shared.monitors.run_relay(&shared.backend).await })
+            });
             spawn("idle clients", |shared| {
                 boxed(async move { shared.client_limits.close_idle_clients(&shared.clients).await })
             });
@@ -241,6 +244,16 @@ impl SessionCalls for DirectCalls {
             };
             let words = Vec::from_iter(words.iter().map(|word| &word[..]));
             commands::client_control::run_for_peer(&server.shared, &words).await
+        })
+    }
+
+    fn answer_query(&self, words: Vec<Bytes>) -> Pin<Box<dyn Future<Output = Reply> + Send + '_>> {
+        Box::pin(async move {
+            let Some(server) = self.0.upgrade() else {
+                return Reply::error("ERR the node is shutting down");
+            };
+            let words = Vec::from_iter(words.iter().map(|word| &word[..]));
+            commands::peer_query::answer(&server.shared, &words).await
         })
     }
 

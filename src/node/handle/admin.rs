@@ -10,8 +10,8 @@ use proto::admin_client::AdminClient;
 use proto::admin_server::{Admin, AdminServer};
 use proto::change_request::Change;
 use proto::{
-    Action, AdminRequest, AdminResponse, ChangeRequest, ClientsRequest, StatusRequest,
-    StatusResponse,
+    Action, AdminRequest, AdminResponse, ChangeRequest, ClientsRequest, QueryRequest,
+    StatusRequest, StatusResponse,
 };
 use raftkv_api_client::responses;
 use raftkv_frontends::backend::{Backend, Store};
@@ -31,6 +31,8 @@ use crate::spanning::switch;
 /// The deadline for connecting, and for the reply to a ping during a call.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// Fits a full slow log, and the CLIENT LIST of 100,000 clients with long names.
+const QUERY_REPLY_BYTES_MAX: usize = 128 << 20;
 
 fn cluster_id(store: &dyn Store) -> String {
     store.cluster().borrow().cluster.map(|id| id.to_string()).unwrap_or_default()
@@ -98,6 +100,18 @@ pub(super) async fn inspect(store: &dyn Store, channel: Channel) -> Option<NodeS
     responses::decode_node(&response.into_inner().json)
 }
 
+/// Sends a query to the member at the other end of `channel`.
+pub(super) async fn query(
+    store: &dyn Store,
+    channel: Channel,
+    member: NodeId,
+    words: Vec<Bytes>,
+) -> Option<Reply> {
+    let request = QueryRequest { cluster: cluster_id(store), member: member.to_string(), words };
+    let mut client = AdminClient::new(channel).max_decoding_message_size(QUERY_REPLY_BYTES_MAX);
+    decode_result(client.query(request).await).ok()
+}
+
 pub(crate) type Server = AdminServer<AdminService>;
 type CallResult<T = AdminResponse> = Result<Response<T>, Status>;
 
@@ -159,6 +173,16 @@ impl Admin for AdminService {
         self.check_cluster(&cluster)?;
         let calls = self.1.session_calls.get().ok_or_else(|| Status::unavailable("starting"))?;
         encode_result(Ok(calls.control_clients(words).await))
+    }
+
+    async fn query(&self, request: Request<QueryRequest>) -> CallResult {
+        let QueryRequest { cluster, member, words } = request.into_inner();
+        self.check_cluster(&cluster)?;
+        if member != self.0.store.cluster().borrow().node.as_str() {
+            return Err(Status::failed_precondition("the query is for another member"));
+        }
+        let calls = self.1.session_calls.get().ok_or_else(|| Status::unavailable("starting"))?;
+        encode_result(Ok(calls.answer_query(words).await))
     }
 
     async fn get_pause(&self, request: Request<StatusRequest>) -> CallResult<ClientsRequest> {

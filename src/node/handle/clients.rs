@@ -73,7 +73,7 @@ async fn ask(node: &Handle) -> Option<Vec<Bytes>> {
     Some(select_ok(calls).await.ok()?.0).filter(|words| !words.is_empty())
 }
 
-fn other_members(node: &Handle) -> Vec<NodeId> {
+pub(super) fn other_members(node: &Handle) -> Vec<NodeId> {
     let cluster = node.cluster.borrow();
     cluster.members.iter().map(|member| member.id).filter(|id| *id != cluster.node).collect()
 }

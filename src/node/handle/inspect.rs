@@ -27,19 +27,30 @@ impl Inspector {
         shared: &NodeShared,
         id: NodeId,
     ) -> Option<NodeState> {
-        let mut endpoints = shared.contacts.borrow().endpoints();
-        self.channels().retain(|id, _| endpoints.contains_key(id));
-        let endpoint = endpoints.remove(&id)?;
-        let connector = shared.connector(id, endpoint, TIMEOUT);
-        let connect = || connector.new_channel();
-        let channel = self.channels().get_or_insert_with(id, connect).clone();
+        let channel = self.channel(shared, id)?;
         let state = timeout(TIMEOUT, admin::inspect(store, channel)).await.ok().flatten();
         let state = state.filter(|state| state.cluster.reported_by == id.as_str());
         if state.is_none() {
             // The connection may be dead without having been closed, or the member has moved.
-            self.channels().remove(&id);
+            self.disconnect(id);
         }
         state
+    }
+
+    /// Returns the connection to a member, which opens on first use.
+    pub(super) fn channel(&self, shared: &NodeShared, id: NodeId) -> Option<Channel> {
+        let mut endpoints = shared.contacts.borrow().endpoints();
+        self.channels().retain(|id, _| endpoints.contains_key(id));
+        let connector = shared.connector(id, endpoints.remove(&id)?, TIMEOUT);
+        Some(self.channels().get_or_insert_with(id, || connector.new_channel()).clone())
+    }
+
+    pub(super) fn is_connected(&self, id: NodeId) -> bool {
+        self.channels().contains_key(&id)
+    }
+
+    pub(super) fn disconnect(&self, id: NodeId) {
+        self.channels().remove(&id);
     }
 
     fn channels(&self) -> MutexGuard<'_, SmallMap<NodeId, Channel>> {

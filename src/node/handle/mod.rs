@@ -6,6 +6,7 @@ mod clients;
 mod inspect;
 mod members;
 mod promotion;
+mod queries;
 mod reshard;
 
 use std::future::poll_fn;
@@ -14,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use raftkv_frontends::access::Access;
 use raftkv_frontends::backend::{
     Admin, Backend, Download, FlushList, NodeStatus, PeerOutcome, SessionCalls, SiteState, Slot,
@@ -45,6 +47,7 @@ use crate::shared::{NodeShared, StopRequest};
 use crate::spanning;
 use blocking::QueuedCommand;
 use inspect::Inspector;
+use queries::Queries;
 
 /// The capacity of the queue for control requests. Commands go straight to group commit.
 const CONTROLS_MAX: usize = 16 << 10;
@@ -64,6 +67,7 @@ pub(crate) struct Handle {
     reads: Arc<Semaphore>,
     shared: Arc<NodeShared>,
     inspector: Arc<Inspector>,
+    queries: Arc<Queries>,
     consent: Arc<promotion::Consent>,
     encoder: Arc<Mutex<Option<reshard::Encoder>>>,
     /// Whether operator requests are passed to the leader.
@@ -77,6 +81,7 @@ impl Handle {
         shared: Arc<NodeShared>,
     ) -> (Self, mpsc::Receiver<Control>) {
         let (controls, receiver) = mpsc::channel(CONTROLS_MAX);
+        let inspector = Arc::<Inspector>::default();
         let handle = Self {
             controls,
             last_ticket: Arc::default(),
@@ -84,7 +89,8 @@ impl Handle {
             writes: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             reads: Arc::new(Semaphore::new(shared.limits.waiting_bytes())),
             shared,
-            inspector: Arc::default(),
+            queries: Arc::new(Queries::new(Arc::clone(&inspector))),
+            inspector,
             consent: Arc::default(),
             encoder: Arc::default(),
             forwards: true,
@@ -376,6 +382,19 @@ impl Admin for Handle {
 
     fn control_peer_clients(&self, words: Vec<Bytes>, needs_all: bool) -> Pending<'_, PeerOutcome> {
         Box::pin(async move { Ok(clients::control(self, words, needs_all).await) })
+    }
+
+    fn query_member(&self, member: NodeId, words: Vec<Bytes>) -> Pending<'_, Option<Reply>> {
+        Box::pin(async move { Ok(self.queries.call(self, &self.shared, member, &words).await) })
+    }
+
+    fn query_peers(&self, words: Vec<Bytes>) -> Pending<'_, Vec<(NodeId, Option<Reply>)>> {
+        Box::pin(async move {
+            let peers = clients::other_members(self);
+            let calls = peers.iter().map(|id| self.queries.call(self, &self.shared, *id, &words));
+            let replies = join_all(calls).await;
+            Ok(peers.into_iter().zip(replies).collect())
+        })
     }
 
     fn cluster_status(&self) -> Pending<'_, ClusterStatus> {

@@ -33,7 +33,10 @@ pub(in crate::resp) fn run(
     match subcommand {
         "id" => Reply::Integer(number(client.id)),
         "info" => Reply::Verbatim(format!("{}\n", describe(shared, client)).into()),
-        "list" => list(shared, client, args),
+        "list" => match list(shared, client, args, "\n") {
+            Ok(text) => Reply::Verbatim(text.into()),
+            Err(error) => error,
+        },
         "getname" => match client.info().name.as_str() {
             "" => Reply::Null,
             name => Reply::bulk(name),
@@ -171,26 +174,32 @@ pub(super) fn parse_pause(typed: &[u8], args: &[&[u8]]) -> Result<(u64, bool), R
     Ok((milliseconds, only_writes))
 }
 
-fn list(shared: &ServerState, me: &Client, args: &[&[u8]]) -> Reply {
+/// Returns the lines of this node's clients that match the filters. Each ends with `line_end`.
+pub(super) fn list(
+    shared: &ServerState,
+    me: &Client,
+    args: &[&[u8]],
+    line_end: &str,
+) -> Result<String, Reply> {
     let mut clients = shared.clients.all();
     match args {
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
             // Any integer is valid, even if no client has that ID.
             let wanted: Option<BTreeSet<_>> = ids.iter().map(|id| scanner::integer(id)).collect();
-            let Some(wanted) = wanted else { return Reply::error("ERR Invalid client ID") };
+            let Some(wanted) = wanted else { return Err(Reply::error("ERR Invalid client ID")) };
             clients.retain(|client| wanted.contains(&number(client.id)));
         }
-        _ => match Filter::parse(shared, args, true) {
-            Ok(filter) => clients.retain(|client| filter.matches(client, me)),
-            Err(error) => return error,
-        },
+        _ => {
+            let filter = Filter::parse(shared, args, true)?;
+            clients.retain(|client| filter.matches(client, me));
+        }
     }
     let mut text = String::new();
     for client in clients {
         text.push_str(&describe(shared, &client));
-        text.push('\n');
+        text.push_str(line_end);
     }
-    Reply::Verbatim(text.into())
+    Ok(text)
 }
 
 fn kill(shared: &ServerState, me: &Client, args: &[&[u8]]) -> Outcome {

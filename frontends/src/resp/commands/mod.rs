@@ -10,6 +10,7 @@ pub(super) mod classify;
 pub(super) mod client;
 pub(super) mod client_control;
 mod client_filter;
+mod client_list;
 pub(super) mod cluster;
 pub(super) mod command;
 mod config;
@@ -21,6 +22,7 @@ pub(super) mod info;
 mod latency;
 mod monitor;
 pub(super) mod outcome;
+pub(super) mod peer_query;
 mod persistence;
 mod pubsub;
 pub(super) mod scripting;
@@ -82,17 +84,16 @@ pub(super) async fn run(
         "multi" => session.transaction.begin(),
         "discard" => session.transaction.discard(),
         "unwatch" => session.transaction.unwatch(),
-        "client" => {
-            session.publish(client);
-            if client_control::SUBCOMMANDS.contains(&subcommand) {
-                let running = client_control::run(session, shared, client, subcommand, args);
-                return Box::pin(running).await;
-            }
-            return client::run(session, shared, client, subcommand, args);
-        }
+        "client" => return run_client(session, shared, client, subcommand, args).await,
         "ft.cursor" => return Box::pin(cursor::run(shared, session, subcommand, &args[1..])).await,
         "info" => info::run(shared, client, args).await,
-        "monitor" => return monitor::start(session, shared, client),
+        "monitor" => {
+            let covers_cluster = covers_cluster(session, shared, client);
+            return Box::pin(monitor::start(session, shared, client, covers_cluster)).await;
+        }
+        "slowlog" if covers_cluster(session, shared, client) => {
+            Box::pin(slowlog::run_on_all(shared, client, subcommand, args)).await
+        }
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
         "role" => info::role(shared, client).await,
         "cluster" => {
@@ -117,6 +118,32 @@ pub(super) async fn run(
         _ => run_stateless(shared, spec, subcommand, args),
     }
     .into()
+}
+
+async fn run_client(
+    session: &mut Session,
+    shared: &ServerState,
+    client: &Client,
+    subcommand: &str,
+    args: &[&[u8]],
+) -> Outcome {
+    session.publish(client);
+    if client_control::SUBCOMMANDS.contains(&subcommand) {
+        Box::pin(client_control::run(session, shared, client, subcommand, args)).await
+    } else if subcommand == "list" && covers_cluster(session, shared, client) {
+        Box::pin(client_list::run(shared, client, &args[1..])).await.into()
+    } else {
+        client::run(session, shared, client, subcommand, args)
+    }
+}
+
+/// Returns whether SLOWLOG, CLIENT LIST and MONITOR cover all members, because the client takes the
+/// cluster for one Redis. The node token grants access to one node only. A script, whose client has
+/// the ID zero, must not hold up all writes while it waits for a member.
+fn covers_cluster(session: &Session, shared: &ServerState, client: &Client) -> bool {
+    (shared.is_standalone() || session.is_standalone)
+        && !session.login.has_node_token
+        && client.id != 0
 }
 
 fn audit(session: &Session, resolved: &Spec) {

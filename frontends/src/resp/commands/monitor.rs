@@ -1,6 +1,7 @@
-//! MONITOR: starts and ends a connection's stream of the commands that this node receives.
+//! MONITOR: starts and ends a connection's stream of the commands of a node or the cluster.
 
 use raftkv_storage::keyspace::Reply;
+use tokio::time::Instant;
 
 use super::outcome::Outcome;
 use crate::resp::session::Session;
@@ -8,7 +9,12 @@ use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, monitors};
 
 /// MONITOR. As in Redis, a second call has no reply.
-pub(super) fn start(session: &mut Session, shared: &ServerState, client: &Client) -> Outcome {
+pub(super) async fn start(
+    session: &mut Session,
+    shared: &ServerState,
+    client: &Client,
+    covers_cluster: bool,
+) -> Outcome {
     if session.in_exec.is_some() {
         return Reply::error("ERR MONITOR isn't allowed for DENY BLOCKING client").into();
     }
@@ -18,10 +24,20 @@ pub(super) fn start(session: &mut Session, shared: &ServerState, client: &Client
     // The users may have changed while earlier commands of the pipeline ran.
     session.refresh_login(shared, client);
     session.is_monitor = true;
-    shared.monitors.add(registered);
+    let subscription = covers_cluster.then(|| shared.monitors.relay.subscribe());
+    shared.monitors.add(registered, subscription.clone());
     // The event loop may have enforced newer users just before the monitor was added.
     session.refresh_login(shared, client);
-    if keeps_permission(session, shared, client) { Reply::Ok.into() } else { Outcome::Disconnect }
+    if !keeps_permission(session, shared, client) {
+        return Outcome::Disconnect;
+    }
+    // Every command after the reply must be shown. Lines that arrive meanwhile follow the reply.
+    if let Some(subscription) = subscription {
+        let since = Instant::now();
+        subscription.wait_until_started().await;
+        client.set_peer_wait(since.elapsed());
+    }
+    Reply::Ok.into()
 }
 
 /// Ends MONITOR mode, and drops the unread lines.

@@ -1,19 +1,29 @@
-//! SLOWLOG subcommands.
+//! SLOWLOG subcommands, for this node's log or for the merged log of all members.
+//!
+//! Agents find new entries by their rising IDs. In the merged log, an ID is therefore the entry's
+//! time, with the member's position in the low bits. It is the same whichever member is asked.
+
+use std::cmp::Reverse;
 
 use raftkv_storage::keyspace::Reply;
 
 use super::help::help;
 use super::outcome::integer;
 use crate::resp::codec::scanner;
+use crate::resp::errors;
+use crate::resp::shared::ServerState;
+use crate::resp::shared::registry::Client;
 use crate::services::metrics::slowlog::{Entry, SlowLog};
 
-/// `args` begin with the subcommand.
+/// The members that IDs tell apart. With 16, IDs are exact as JavaScript numbers until 2042.
+const ID_POSITIONS: u64 = 16;
+
+/// Runs a subcommand on this node's log. `args` begin with the subcommand.
 pub(super) fn run(log: &SlowLog, subcommand: &str, args: &[&[u8]]) -> Reply {
     match (subcommand, &args[1..]) {
-        ("get", []) => get(log, 10),
-        ("get", [count]) => match scanner::integer(count) {
-            Some(count @ -1..) => get(log, usize::try_from(count).unwrap_or(usize::MAX)),
-            _ => Reply::error("ERR count should be greater than or equal to -1"),
+        ("get", count @ ([] | [_])) => match parse_count(count) {
+            Ok(count) => Reply::Array(log.newest(count).iter().map(|it| show(it, it.id)).collect()),
+            Err(error) => error,
         },
         ("len", _) => integer(log.len()),
         ("reset", _) => {
@@ -25,13 +35,88 @@ pub(super) fn run(log: &SlowLog, subcommand: &str, args: &[&[u8]]) -> Reply {
     }
 }
 
-fn get(log: &SlowLog, count: usize) -> Reply {
-    Reply::Array(log.newest(count).iter().map(|entry| show(entry)).collect())
+/// Runs a subcommand on the merged log, which has at most `slowlog-max-len` entries.
+pub(super) async fn run_on_all(
+    shared: &ServerState,
+    client: &Client,
+    subcommand: &str,
+    args: &[&[u8]],
+) -> Reply {
+    let ServerState { peers, backend, metrics, .. } = shared;
+    let log = &metrics.slowlog;
+    match (subcommand, &args[1..]) {
+        ("get", count @ ([] | [_])) => {
+            let count = match parse_count(count) {
+                Ok(count) => count.min(log.capacity()),
+                Err(error) => return error,
+            };
+            let text = count.to_string();
+            let query = ("slowlog", &[b"get", text.as_bytes()][..]);
+            let parts = peers.gather(backend, client, query, decode_entries).await;
+            let mut entries = Vec::from_iter(parts.into_iter().flatten());
+            entries.extend(own_entries(shared, count));
+            entries.sort_by_key(|entry| Reverse(id_of(entry)));
+            entries.truncate(count);
+            Reply::Array(entries)
+        }
+        ("len", _) => {
+            let decode = |reply| match reply {
+                Reply::Integer(length) => usize::try_from(length).ok(),
+                _ => None,
+            };
+            let lengths = peers.gather(backend, client, ("slowlog", &[b"len"]), decode).await;
+            integer(lengths.into_iter().fold(log.len(), usize::saturating_add).min(log.capacity()))
+        }
+        ("reset", _) => {
+            log.clear();
+            let confirm = |reply| (reply == Reply::Ok).then_some(());
+            peers.gather(backend, client, ("slowlog", &[b"reset"]), confirm).await;
+            Reply::Ok
+        }
+        _ => run(log, subcommand, args),
+    }
 }
 
-fn show(entry: &Entry) -> Reply {
+/// Runs this node's part of another member's [`run_on_all`].
+pub(super) fn run_for_peer(shared: &ServerState, args: &[&[u8]]) -> Reply {
+    match args {
+        [b"get", count @ ..] => parse_count(count)
+            .map_or_else(|error| error, |count| Reply::Array(own_entries(shared, count))),
+        [b"len"] => run(&shared.metrics.slowlog, "len", args),
+        [b"reset"] => run(&shared.metrics.slowlog, "reset", args),
+        _ => errors::syntax(),
+    }
+}
+
+fn parse_count(args: &[&[u8]]) -> Result<usize, Reply> {
+    match args.first().map_or(Some(10), |count| scanner::integer(count)) {
+        Some(count @ -1..) => Ok(usize::try_from(count).unwrap_or(usize::MAX)),
+        _ => Err(Reply::error("ERR count should be greater than or equal to -1")),
+    }
+}
+
+/// Returns this node's newest entries, with the IDs of the merged log.
+fn own_entries(shared: &ServerState, count: usize) -> Vec<Reply> {
+    let cluster = shared.backend.cluster();
+    let position = cluster.members.iter().position(|member| member.id == cluster.node);
+    let low_bits = position.unwrap_or(0) as u64 % ID_POSITIONS;
+    let entries = shared.metrics.slowlog.newest(count);
+    entries.iter().map(|entry| show(entry, entry.order_us * ID_POSITIONS + low_bits)).collect()
+}
+
+fn id_of(entry: &Reply) -> Option<i64> {
+    let Reply::Array(fields) = entry else { return None };
+    if let Reply::Integer(id) = fields.first()? { Some(*id) } else { None }
+}
+
+fn decode_entries(reply: Reply) -> Option<Vec<Reply>> {
+    let Reply::Array(entries) = reply else { return None };
+    entries.iter().all(|entry| id_of(entry).is_some()).then_some(entries)
+}
+
+fn show(entry: &Entry, id: u64) -> Reply {
     Reply::Array(vec![
-        integer(entry.id),
+        integer(id),
         integer(entry.unix_s),
         integer(entry.duration.as_micros()),
         Reply::Array(entry.words.iter().cloned().map(Reply::Bulk).collect()),
@@ -43,7 +128,7 @@ fn show(entry: &Entry) -> Reply {
 const HELP: &[&str] = &[
     "SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GET [<count>]",
-    "    List this node's newest slow commands: 10 by default, or all for -1. An entry has",
+    "    List the newest slow commands: 10 by default, or all for -1. An entry has",
     "    an id, a Unix time, microseconds, the command, and the client's address and name.",
     "LEN",
     "    Count the entries.",

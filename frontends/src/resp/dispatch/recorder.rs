@@ -81,6 +81,9 @@ impl Recorder<'_> {
     /// Records a command that has run on its own.
     pub(super) fn record(self, words: Words<'_>, status: CallStatus, duration: Duration) {
         let duration = if words.spec.waits() { Duration::ZERO } else { duration };
+        // Otherwise an agent that polls a distant or hung member's slow log would fill this one.
+        let peer_wait = self.0.client.take_peer_wait();
+        let duration = peer_wait.map_or(duration, |wait| duration.saturating_sub(wait));
         self.record_shared(words, status, Submitted { duration, ..Submitted::default() });
     }
 

@@ -30,6 +30,7 @@ pub(super) mod old_logins;
 mod pacer;
 pub(super) mod parameters;
 pub(super) mod pause;
+mod peers;
 mod proxy_reports;
 pub(super) mod pubsub;
 pub(super) mod push;
@@ -55,6 +56,7 @@ use monitors::Monitors;
 use notifier::Notifier;
 use parameters::Parameters;
 use pause::PauseGate;
+use peers::Peers;
 use proxy_reports::Reports;
 use pubsub::{Broker, PendingChanges};
 use rediscovery::Demotion;
@@ -95,6 +97,7 @@ pub(super) struct ServerState {
     pub(super) client_limits: Arc<ClientLimits>,
     pub(super) limits: Arc<Limits>,
     pub(super) pause: PauseGate,
+    pub(super) peers: Peers,
     pub(super) cursors: Cursors,
     pub(super) proxy_reports: Reports,
     /// Present if the node has a Sentinel port.
@@ -145,6 +148,7 @@ impl ServerState {
             client_limits: Arc::clone(&targets.clients),
             limits: Arc::new(Limits::new(targets)),
             pause: PauseGate::default(),
+            peers: Peers::default(),
             cursors: Cursors::new(&options),
             proxy_reports: Reports::default(),
             options,

@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use atomic_waker::AtomicWaker;
 use raftkv_storage::keyspace::DbIndex;
@@ -108,6 +108,8 @@ pub(crate) struct Client {
     pub(crate) output_bytes: Counter,
     pub(crate) commands: Counter,
     pub(crate) idle: IdleTime,
+    /// How long the current command has waited for the replies of other members.
+    peer_wait_us: AtomicU64,
     info: Mutex<ClientInfo>,
     pub(crate) pushes: Pushes,
     pub(crate) mailbox: Mailbox,
@@ -247,6 +249,7 @@ impl Client {
             output_bytes: Counter::default(),
             commands: Counter::default(),
             idle: IdleTime::default(),
+            peer_wait_us: AtomicU64::new(0),
             info: Mutex::new(ClientInfo::default()),
             pushes: Pushes::default(),
             mailbox: Mailbox::default(),
@@ -275,6 +278,17 @@ impl Client {
 
     pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
         self.info.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_peer_wait(&self, wait: Duration) {
+        self.peer_wait_us.store(wait.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// Takes the time for which the finished command has waited for other members' replies.
+    #[inline]
+    pub(crate) fn take_peer_wait(&self) -> Option<Duration> {
+        let has_waited = self.peer_wait_us.load(Ordering::Relaxed) > 0;
+        has_waited.then(|| Duration::from_micros(self.peer_wait_us.swap(0, Ordering::Relaxed)))
     }
 
     /// Closes the connection immediately.

@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::command::Flags;
+use raftkv_storage::types::NodeId;
 
 use super::slowlog::Words;
 
@@ -56,9 +57,7 @@ impl MonitorFeed {
     #[cold]
     fn deliver(&self, db: DbIndex, source: &dyn Display, words: Words<'_>) {
         let Some(sink) = self.lock().clone() else { return };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let head = format!("{}.{:06} [{db} {source}]", now.as_secs(), now.subsec_micros());
-        let mut line = head.into_bytes();
+        let mut line = head(db, source).into_bytes();
         append_words(words, &mut line);
         line.extend_from_slice(b"\r\n");
         sink.deliver(line);
@@ -67,6 +66,18 @@ impl MonitorFeed {
     fn lock(&self) -> MutexGuard<'_, Option<Arc<dyn Sink>>> {
         self.sink.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns a line that tells monitors of a member whose commands they miss. It has the form of a
+/// command from an address, because client libraries parse each line.
+pub(crate) fn gap_line(member: NodeId, problem: &str) -> Vec<u8> {
+    let head = head(DbIndex::ZERO, &format_args!("{member}:0"));
+    format!("{head} \"raftkv.gap\" \"node {member} {problem}\"\r\n").into_bytes()
+}
+
+fn head(db: DbIndex, source: &dyn Display) -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    format!("{}.{:06} [{db} {source}]", now.as_secs(), now.subsec_micros())
 }
 
 /// Appends the words in quotes. Those beyond the size limit are summarised as in the slow log.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::command::{Flags, Spec};
@@ -16,6 +16,8 @@ pub(crate) const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
 /// The most memory of all entries, whatever `slowlog-max-len` is.
 const BYTES_MAX: usize = 32 << 20;
+/// The start of 2025 in Unix time, from which [`Entry::order_us`] counts.
+const ORDER_EPOCH: Duration = Duration::from_hours(482_136);
 /// Shown in place of a secret.
 pub(super) const REDACTED: &[u8] = b"(redacted)";
 
@@ -23,6 +25,8 @@ pub(super) const REDACTED: &[u8] = b"(redacted)";
 pub(crate) struct Entry {
     pub(crate) id: u64,
     pub(crate) unix_s: u64,
+    /// The time that orders the entries of different nodes. It exceeds that of all older entries.
+    pub(crate) order_us: u64,
     pub(crate) duration: Duration,
     pub(crate) words: Vec<Bytes>,
     pub(crate) peer: Bytes,
@@ -101,6 +105,10 @@ impl SlowLog {
         log.trim(capacity);
     }
 
+    pub(crate) fn capacity(&self) -> usize {
+        self.lock().capacity
+    }
+
     /// Returns which commands of a batch are to be logged, or `None` if the batch was not slow.
     #[inline]
     pub(crate) fn select<'a>(
@@ -133,9 +141,12 @@ impl SlowLog {
             words.push(format!("... ({} more arguments)", count - kept).into());
         }
         let [peer, client_name] = [peer, client_name].map(|text| Bytes::from(text.to_owned()));
-        let unix_s = unix_s(SystemTime::now());
+        let now = SystemTime::now();
+        let now_us = now.duration_since(UNIX_EPOCH + ORDER_EPOCH).unwrap_or_default().as_micros();
         let log = &mut *self.lock();
-        let entry = Entry { id: self.added.total(), unix_s, duration, words, peer, client_name };
+        let order_us = log.entries.front().map_or(0, |last| last.order_us + 1).max(now_us as u64);
+        let (id, unix_s) = (self.added.total(), unix_s(now));
+        let entry = Entry { id, unix_s, order_us, duration, words, peer, client_name };
         self.added.add(1);
         log.bytes += entry.bytes();
         log.entries.push_front(Arc::new(entry));

@@ -97,6 +97,21 @@ macro_rules! admin_defaults {
             Box::pin(async { Ok(defaults::PeerOutcome::default()) })
         }
 
+        fn query_member(
+            &self,
+            _member: raftkv_storage::types::NodeId,
+            _words: Vec<bytes::Bytes>,
+        ) -> Pending<'_, Option<Reply>> {
+            Box::pin(async { Ok(None) })
+        }
+
+        fn query_peers(
+            &self,
+            _words: Vec<bytes::Bytes>,
+        ) -> Pending<'_, Vec<(raftkv_storage::types::NodeId, Option<Reply>)>> {
+            Box::pin(async { Ok(Vec::new()) })
+        }
+
         fn backup(&self, _allows_stale: bool) -> Pending<'_, defaults::Download> {
             Box::pin(async { Ok(Err("this store cannot be backed up".to_owned())) })
         }

@@ -497,6 +497,10 @@ fn raftkv(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
         status.last_log_index,
         status.snapshot_index,
     )?;
+    let unanswered = sources.shared.peers.unanswered();
+    if !unanswered.is_empty() {
+        write!(text, "unanswered_members:{unanswered}\r\n")?;
+    }
     if let Some(health) = &sources.node.health {
         write!(text, "recovering:{}\r\n", u8::from(status.recovering))?;
         write_health(health, text)?;
