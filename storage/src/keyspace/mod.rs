@@ -144,8 +144,9 @@ pub mod import {
     pub use super::db::imports::{DbSet, HOLD_MS, Record};
     pub use super::engine::requests::import::{
         KeyOrField, ONE_DATABASE, State, Step, StepKind, check_shard, claim, decode_request, end,
-        flush, ids, keys, lasting, owned, owner, state,
+        flush, ids, keys, lasting, merges, owned, owner, state,
     };
+    pub use super::rdb::part::union::MergeOutcome;
 }
 
 /// The declared cache, and eviction.

@@ -26,7 +26,7 @@ const PICKY: &[(&str, &str)] = &[
         "SET a 1",
         "SETBIT a 1 1; EXPIRE a 1000; EXPIREAT a 9000; MSETEX 1 a 2; BITFIELD a SET u8 0 1; \
          BITOP NOT b a; DELIFEQ a 1; GETDEL a; SETEX a 100 1; SETRANGE a 1 1; MOVE a 1; \
-         SWAPDB 0 1; PSETEX a 100000 1; INCRBY a 2; DECRBY a 2",
+         SWAPDB 0 1; PSETEX a 100000 1; INCRBY a 2; DECRBY a 2; PEXPIREAT a 9000000",
     ),
     ("DEL c", "PFADD c x"),
     ("PFADD c x", "PFDEBUG TODENSE c"),
@@ -40,7 +40,7 @@ const PICKY: &[(&str, &str)] = &[
     ("HSETEX a EX 9 FIELDS 1 f 1", "HPERSIST a FIELDS 1 f"),
     ("SADD a x y", "SPOP a; SMOVE a b x"),
     ("SADD a 2 1", "SORT a STORE b"),
-    ("ZADD a 1 x", "ZINCRBY a 1 x"),
+    ("ZADD a 1 x", "ZINCRBY a 1 x; ZADD a 1 y"),
     ("DEL a", "XADD a 1-1 f v; XGROUP CREATE a g $ MKSTREAM"),
     (
         "GEOADD a 1 1 x",
@@ -160,11 +160,13 @@ fn assert_told(before: &mut [Vec<Reply>], db: &mut Db, what: &str) -> usize {
 fn import_and_flush(before: &mut [Vec<Reply>], db: &mut Db) {
     let file = rdb::file("REDIS0010", &[&[0], &rdb::string(b"b")[..], &rdb::string(b"v")].concat());
     let records = rdb::records(&file, rdb::limits(1)).unwrap();
-    let mut steps = [(); 5].map(|()| Batch::new());
+    let mut steps = [(); 7].map(|()| Batch::new());
     rdb::parts(&records).for_each(|part| part.push_to(&mut steps[1]));
     steps[2].push(import::flush(), &[]);
     rdb::parts(&records).for_each(|part| part.push_restore_to(&mut steps[3]));
     steps[4].push(import::flush(), &[]);
+    rdb::parts(&records).for_each(|part| part.push_merge_to(&mut steps[5]));
+    steps[6].push(import::flush(), &[]);
     for (expected, commands) in (0..).zip(&steps) {
         let kind = if expected == 0 { StepKind::Begin } else { StepKind::Continue };
         let (token, holds_expiry, replaces) = (expected + 1, false, true);
@@ -172,7 +174,7 @@ fn import_and_flush(before: &mut [Vec<Reply>], db: &mut Db) {
         db.execute(import::decode_request(&step.encode(commands)).unwrap());
         assert_eq!(assert_told(before, db, "a step"), commands.len());
     }
-    db.execute(import::end(1, 5));
+    db.execute(import::end(1, 7));
 }
 
 #[test]
@@ -216,7 +218,7 @@ fn every_changed_key_is_reported() {
     assert!(assert_told(&mut before, &mut db, "RESTORE") > 0);
     changing.insert("restore");
     import_and_flush(&mut before, &mut db);
-    changing.extend(["rdb.part", "import.restore", "import.flush"]);
+    changing.extend(["rdb.part", "import.restore", "import.merge", "import.flush"]);
     for action in [Action::Put(Branch::Success, None), Action::Delete(Branch::Success)] {
         db.execute(txn::batch(&[txn::Step { action, key: b"a".to_vec(), value: Vec::new() }]));
         assert_eq!(assert_told(&mut before, &mut db, "a transaction"), 1);

@@ -77,7 +77,7 @@ fn numbers_in_the_log_never_change() {
             "140=rdb.part",
             "141=import.state 142=import.step 143=import.flush 144=import.claim 145=import.end",
             "146=http.txn 147=http.txn-delete 148=http.txn-read 149=serve.call 150=db.sizes",
-            "151=import.restore 152=watch.start 153=serve.fence",
+            "151=import.restore 152=watch.start 153=serve.fence 154=import.merge",
             "160=hdel 161=hexists 162=hget 163=hgetall 164=hincrby 165=hincrbyfloat 166=hkeys",
             "167=hlen 168=hmget 169=hmset 170=hrandfield 171=hscan 172=hset 173=hsetnx",
             "174=hstrlen 175=hvals 176=hexpire 177=hpexpire 178=hexpireat 179=hpexpireat",

@@ -88,10 +88,10 @@ pub(crate) async fn execute(
     app.wait_for_pause(batch.has_writes()).await.map_err(Failure::Store)?;
     // Check again: the node may have stopped serving its shard while the body arrived.
     shards::check_serving(&app.backend.services)?;
-    let is_step = batch.is_atomic();
+    let is_plain_step = batch.is_atomic() && !import::merges(&batch);
     let executed = app.backend.store.execute(batch).await;
     let mut replies = executed.map_err(|error| app.failure(error, &head.uri))?;
-    if is_step {
+    if is_plain_step {
         // A step ends at its first error, and the importer needs no other result.
         let error = replies.pop().filter(|reply| matches!(reply, Reply::Error(_)));
         replies.truncate(1);

@@ -4,6 +4,7 @@ mod client_writes;
 mod conflicts;
 mod existing_keys;
 mod expiry;
+mod merge;
 mod requests;
 mod restore;
 mod steps;

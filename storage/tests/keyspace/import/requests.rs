@@ -57,7 +57,8 @@ fn decode_request_refuses_other_internal_commands() {
         }
     }
     assert_eq!(alone, ["exists", "import.state", "import.end", "function"]);
-    assert_eq!(in_step, ["exists", "rdb.part", "import.flush", "import.claim", "import.restore"]);
+    let expected = "exists rdb.part import.flush import.claim import.restore import.merge";
+    assert_eq!(in_step.join(" "), expected);
 }
 
 #[test]

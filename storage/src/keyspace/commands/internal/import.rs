@@ -35,6 +35,7 @@ pub(crate) const FLUSH: u16 = 143;
 pub(crate) const CLAIM: u16 = 144;
 pub(crate) const END: u16 = 145;
 pub(crate) const RESTORE: u16 = 151;
+pub(crate) const MERGE: u16 = 154;
 
 /// The step starts a new record.
 pub(crate) const BEGINS: u64 = 1;
@@ -360,10 +361,11 @@ impl<'a> ForeignWrite<'a> {
     }
 }
 
-/// Deletes the old keys that a command of an import names. `import.restore` decides for itself.
+/// Deletes the old keys that a command of an import names. `import.restore` and `import.merge`
+/// decide for themselves.
 fn claim_keys(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Result<(), Reply> {
     let db = writer.db;
-    if spec.id == RESTORE {
+    if matches!(spec.id, RESTORE | MERGE) {
         return Ok(());
     }
     import_conflicts::check(writer, spec, args)?;

@@ -9,10 +9,14 @@
 //! existing key unless the step replaces, and from feature level 11 on any key that was written
 //! since the import began. It collects the parts of a value under the import's staging key, so that
 //! clients neither see nor change an incomplete value.
+//!
+//! `import.merge` is like `import.restore`, but replaces an existing collection with the
+//! [union](crate::keyspace::rdb::part::union) of both values. The key keeps its current deadline.
 
 use super::import;
 use crate::keyspace::commands::events;
 use crate::keyspace::db::imports::HOLD_MS;
+use crate::keyspace::db::item::Item;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch;
 use crate::keyspace::db::writer::Writer;
@@ -22,6 +26,7 @@ use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::rdb::part::element::Type;
 use crate::keyspace::rdb::part::fragment::Fragment;
 use crate::keyspace::rdb::part::merge::{Merge, build};
+use crate::keyspace::rdb::part::union::{MergeOutcome, union};
 use crate::keyspace::rdb::part::validate::{self, PartError};
 use crate::keyspace::rdb::part::{Header, KEY_BYTES_MAX};
 use crate::keyspace::spec::args::{Args, at};
@@ -44,6 +49,9 @@ pub(crate) const SPECS: &[Spec] = &[
     takes_part(Spec::write(import::PART, "rdb.part", 4, store)).gated(|_| FeatureLevel::V4),
     takes_part(Spec::write(import::RESTORE, "import.restore", 4, restore))
         .gated(|_| FeatureLevel::V6),
+    takes_part(Spec::write(import::MERGE, "import.merge", 4, restore_or_merge))
+        .work(merge_work)
+        .gated(|_| FeatureLevel::V11),
 ];
 
 const fn takes_part(spec: Spec) -> Spec {
@@ -60,6 +68,14 @@ const COLLECTION_BYTES_PER_ELEMENT: usize = 16;
 fn work(args: &[&[u8]], _: usize) -> usize {
     let is_string = Header::parse(at(args, 1)).is_some_and(|it| it.value_type == Type::String);
     at(args, 2).len() / if is_string { BYTES_PER_ELEMENT } else { COLLECTION_BYTES_PER_ELEMENT }
+}
+
+/// The last of several parts may visit all earlier ones, whose number is unknown here.
+fn merge_work(args: &[&[u8]], elements: usize) -> usize {
+    match Header::parse(at(args, 1)) {
+        Some(header) if header.is_last && !header.is_first => usize::MAX,
+        _ => work(args, elements).saturating_add(elements),
+    }
 }
 
 /// Checks the arguments, and returns the header.
@@ -101,21 +117,66 @@ fn restore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
             write(writer, key, header, payload)
         };
     }
-    let staging = &import::staging_key(writer, id);
-    if !header.is_first && writer.get(staging).is_none() {
-        return Err(Reply::error("ERR its earlier parts have expired, or a client deleted them"));
-    }
-    write(writer, staging, Header { is_last: false, ..header }, payload)?;
-    if !header.is_last {
-        // The deadline frees the memory if the importer is killed.
-        writer.set_deadline(staging, Some(Deadline::relative(writer.now.saturating_add(HOLD_MS))));
-    } else if let Some(item) = events::delete(writer, staging)
+    if let Some(item) = stage(writer, id, header, payload)?
         && !keeps(writer, key)
     {
         writer.put(key, item.value(), final_deadline(header));
         notify_complete(writer, key);
     }
     Ok(Reply::Ok)
+}
+
+/// Adds one of several parts to the staging key. After the last, it removes and returns that key.
+fn stage(
+    writer: &mut Writer<'_>,
+    id: u64,
+    header: Header,
+    payload: &[u8],
+) -> Result<Option<Item>, Reply> {
+    let staging = &import::staging_key(writer, id);
+    if !header.is_first && writer.get(staging).is_none() {
+        return Err(Reply::error("ERR its earlier parts have expired, or a client deleted them"));
+    }
+    write(writer, staging, Header { is_last: false, ..header }, payload)?;
+    if header.is_last {
+        return Ok(events::delete(writer, staging));
+    }
+    // The deadline frees the memory if the importer is killed.
+    writer.set_deadline(staging, Some(Deadline::relative(writer.now.saturating_add(HOLD_MS))));
+    Ok(None)
+}
+
+fn restore_or_merge(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let (key, payload) = (args.at(0), args.at(2));
+    let is_last = Header::parse(args.at(1)).is_some_and(|header| header.is_last);
+    if !is_last || writer.get(key).is_none() {
+        let reply = restore(writer, args)?;
+        return Ok(if is_last { MergeOutcome::Written.encode() } else { reply });
+    }
+    let (header, now) = (validated(writer, args)?, writer.expiry_time);
+    let id = writer.import.id.ok_or(SYNTAX)?;
+    let saved = match header.is_first {
+        true if header.value_type.is_mergeable() => build(header.value_type, payload, now),
+        true => None,
+        false => stage(writer, id, header, payload)?.as_ref().and_then(collection_of).cloned(),
+    };
+    let saved = saved.filter(|_| header.deadline.is_none_or(|deadline| deadline > now));
+    let Some((saved, current)) = saved.zip(writer.get(key).and_then(collection_of)) else {
+        return Ok(MergeOutcome::Kept.encode());
+    };
+    let outcome = match union(saved, current, now, writer.database.cluster().working_memory()) {
+        Ok(merged) => {
+            writer.put_keeping_deadline(key, Value::Collection(&merged));
+            notify_complete(writer, key);
+            MergeOutcome::Merged
+        }
+        Err(outcome) => outcome,
+    };
+    Ok(outcome.encode())
+}
+
+fn collection_of(item: &Item) -> Option<&Collection> {
+    if let Value::Collection(collection) = item.value() { Some(collection) } else { None }
 }
 
 /// Returns whether an existing key stays, and counts it in the import's record.

@@ -1,8 +1,8 @@
 //! The requests of `raftkv import`, and the check of a request that arrives over HTTP.
 
 use crate::keyspace::commands::internal::import::{
-    BEGINS, CLAIM, END, FLUSH, HOLDS_EXPIRY, PAUSES, REPAIRS, REPLACES, RESTORE, STATE, STEP,
-    UNDOES,
+    BEGINS, CLAIM, END, FLUSH, HOLDS_EXPIRY, MERGE, PAUSES, REPAIRS, REPLACES, RESTORE, STATE,
+    STEP, UNDOES,
 };
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::imports::{DbSet, Record};
@@ -178,7 +178,7 @@ pub fn decode_request(bytes: &[u8]) -> Option<Batch> {
         let is_allowed = match spec.id {
             STEP => is_step && position == 0,
             STATE | END => batch.len() == 1,
-            FLUSH | CLAIM | RESTORE => is_step,
+            FLUSH | CLAIM | RESTORE | MERGE => is_step,
             _ if spec.name == "rdb.part" => is_step,
             _ if spec.flags.contains(Flags::INTERNAL) => false,
             _ if spec.is_scripting() => spec.name == "function" && batch.len() == 1,
@@ -192,6 +192,13 @@ pub fn decode_request(bytes: &[u8]) -> Option<Batch> {
         position += 1;
     }
     Some(batch)
+}
+
+/// Returns whether a step merges keys, so that the importer needs the reply to each command.
+#[must_use]
+pub fn merges(step: &Batch) -> bool {
+    let [_, writes] = step.commands();
+    writes.specs().any(|spec| spec.id == MERGE)
 }
 
 /// Returns the shard that can run a call, or `None` if it has no keys. `shards` is any shard of the

@@ -18,6 +18,12 @@ impl Part {
         self.push_as(&SPECS[1], batch);
     }
 
+    /// As [`Part::push_restore_to`], but an existing collection gains the elements that it lacks.
+    /// The reply to the last part is a `MergeOutcome`. It needs feature level 11.
+    pub fn push_merge_to(&self, batch: &mut Batch) {
+        self.push_as(&SPECS[2], batch);
+    }
+
     fn push_as(&self, spec: &'static Spec, batch: &mut Batch) {
         batch.select(self.db);
         batch.push(spec, &[&self.key, self.header().encode(&mut [0; 10]), &self.payload]);

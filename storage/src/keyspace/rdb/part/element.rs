@@ -39,6 +39,10 @@ impl Type {
     pub(super) const ALL: [Self; 7] =
         [Self::String, Self::List, Self::Set, Self::Zset, Self::Hash, Self::Stream, Self::Document];
 
+    pub(crate) fn is_mergeable(self) -> bool {
+        !matches!(self, Self::String | Self::Document)
+    }
+
     pub(super) fn name(self) -> &'static str {
         ["string", "list", "set", "zset", "hash", "stream", Document::TYPE_NAME][self as usize]
     }

@@ -13,9 +13,11 @@ pub(crate) mod element;
 mod fingerprint;
 pub(crate) mod fragment;
 pub(crate) mod merge;
+pub(crate) mod union;
 pub(crate) mod validate;
 
 use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::number::parse_i64;
 use element::{Chunk, Element, Elements, Type};
 use validate::PartError;
 
@@ -112,6 +114,18 @@ impl Part {
     #[must_use]
     pub fn bytes(&self) -> usize {
         OVERHEAD_BYTES + self.key.len() + self.payload.len()
+    }
+
+    /// Returns whether the value is a hash, set, sorted set, list or stream.
+    #[must_use]
+    pub fn is_mergeable(&self) -> bool {
+        self.value_type.is_mergeable()
+    }
+
+    /// Returns the value, if it is a string that INCR accepts.
+    #[must_use]
+    pub fn counter(&self) -> Option<i64> {
+        (self.value_type == Type::String).then(|| parse_i64(&self.payload)).flatten()
     }
 
     /// Decodes the part as the server will.
