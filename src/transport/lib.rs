@@ -8,7 +8,7 @@
 //! | RequestVote and its response | One `RequestVote` call each, with a deadline |
 //! | AppendEntries, Heartbeat | One long-lived `AppendEntries` stream; large entries are split |
 //! | Their responses | The same stream in reverse, as Raft releases them |
-//! | InstallSnapshot and its response | One `InstallSnapshot` call on its own connection; resumable |
+//! | InstallSnapshot and its response | A resumable call on a separate connection |
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
