@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { checkLayouts, press, see, start, tabTo } from "./harness.mjs";
+import { checkLayouts, go, paste, press, see, start, tabTo } from "./harness.mjs";
 import { MARKUP, field, select } from "./keys.mjs";
 
 const cluster = await start();
@@ -219,6 +219,89 @@ test("a backslash that starts no escape is saved", async (t) => {
   await press(page, "Add field");
   await save(page, { Field: "App\\Models\\admin", Value: "2" }, "Added.");
   assert.equal(redis("hget classes App\\Models\\admin"), "2");
+});
+
+test("a name is stored as typed, unless the user asks for escapes", async (t) => {
+  const page = await open(t, "none");
+  const create = async (name, prepare) => {
+    await press(page, "New key");
+    await field(page, "Name").fill(name);
+    await prepare?.();
+    await press(page, "Create");
+    await see(page, "Created.");
+  };
+  for (const name of ["C:\\new\\temp", "\\\\host\\x86"]) {
+    await create(name);
+    assert.equal(redis(`exists ${name}`), "1");
+  }
+  await create("byte\\xff", () => page.getByLabel("as a byte").check());
+  assert.equal(redis('--quoted-input exists "byte\\xff"'), "1");
+  await create("one", () => paste(field(page, "Name"), "two\nthree"));
+  assert.equal(redis("exists one"), "1");
+});
+
+test("Save also stores the TTL that was typed, or says why not", async (t) => {
+  ["set timed 1", "json.set timed-json $ 1", "hset timed-hash f 1"].forEach(redis);
+  const page = await open(t, "none");
+  const ttl = page.getByLabel("TTL in seconds");
+  for (const [key, label, read] of [
+    ["timed-json", "Document", "json.get timed-json"],
+    ["timed-hash", "Value", "hget timed-hash f"],
+    ["timed", "Value", "get timed"],
+  ]) {
+    await select(page, key);
+    if (key === "timed-hash") await press(page, "Edit field f");
+    await ttl.fill("9000");
+    await save(page, { [label]: "2" }, "Saved. TTL set.");
+    assert.equal(redis(read), "2");
+    assert.ok(Number(redis(`ttl ${key}`)) > 8000);
+  }
+  await ttl.fill("0");
+  await save(page, { Value: "3" }, "Saved. Setting the TTL: It must be a whole number");
+  await ttl.fill("");
+  await save(page, { Value: "4" }, "Saved. TTL removed.");
+  assert.deepEqual(["get timed", "ttl timed"].map(redis), ["4", "-1"]);
+});
+
+test("an unsaved edit is discarded only after a question", async (t) => {
+  ["set draft old", "hset drafts f 1 g 2"].forEach(redis);
+  const page = await cluster.open(t, `${cluster.url("B")}/ui#keys?db=0&key=draft`);
+  const asks = (step, answer = "dismiss") =>
+    Promise.all([page.waitForEvent("dialog").then((dialog) => dialog[answer]()), step()]);
+  await field(page, "Value").fill("new");
+  await asks(() => go(page, "drafts"));
+  await page.waitForURL(/key=draft$/);
+  await asks(() => press(page, "Reload"));
+  await asks(() => press(page, "New key"));
+  await asks(() => page.evaluate(() => globalThis.location.reload()));
+  await go(page, "Prompt");
+  await see(page, "Command prompt");
+  await go(page, "Keys");
+  assert.equal(await field(page, "Value").inputValue(), "new");
+
+  await asks(() => go(page, "drafts"), "accept");
+  await press(page, "Edit field f");
+  await field(page, "Value").fill("new");
+  await asks(() => press(page, "Edit field g"));
+  await save(page, {});
+  assert.deepEqual(["get draft", "hmget drafts f g"].map(redis), ["old", "new 2"]);
+});
+
+test("the open key is read again after a visit to another view", async (t) => {
+  redis("set visited old");
+  const page = await open(t, "visited");
+  await see(page, "string, 3 B");
+  for (const [change, back, shown] of [
+    ["set visited newer", () => page.goBack(), "string, 5 B"],
+    ["set visited newest", () => go(page, "Keys"), "string, 6 B"],
+    ["del visited", () => go(page, "Keys"), "The key does not exist."],
+  ]) {
+    await go(page, "Prompt");
+    await see(page, "Command prompt");
+    redis(change);
+    await back();
+    await see(page, shown);
+  }
 });
 
 test("a key shows its version in the HTTP API, also after SWAPDB and after an edit", async (t) => {

@@ -10,6 +10,7 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 
 // Unlike an import, `require` searches NODE_PATH.
 const { chromium } = createRequire(import.meta.url)("playwright-core");
@@ -50,6 +51,8 @@ export async function start(...flags) {
     link,
     /** The base URL of node A, B or C. */
     url: (node) => `http://127.0.0.1:${port + 5 + "ABC".indexOf(node)}`,
+    /** The Redis port of node A, B or C. */
+    port: (node) => port + "ABC".indexOf(node),
     /** Runs redis-cli. `input` becomes the last argument. */
     redis(words, input) {
       const last = input === undefined ? [] : ["-x"];
@@ -80,6 +83,38 @@ export async function start(...flags) {
       assert.equal(status, 0, output.join("\n"));
     },
   };
+}
+
+/** Starts a lone node S, once `prepare` has filled its directory and returned its flags. */
+export async function startNode(test, prepare) {
+  const [cwd, port] = [mkdtempSync(join(tmpdir(), "raftkv-console-")), await freePorts()];
+  const ports = ["http", "resp", "grpc"].map((name, at) => `--${name}-port=${port + at}`);
+  const common = ["--node-id=S", "--host=127.0.0.1", "--data-dir=data"];
+  const args = ["serve", ...common, ...ports, ...prepare(cwd)];
+  const node = spawn(process.env.RAFTKV, args, { cwd, stdio: "ignore", timeout: 5 * 60_000 });
+  const exited = once(node, "exit").then(() => rmSync(cwd, { recursive: true }));
+  test.after(() => node.kill("SIGKILL") && exited);
+  const url = `http://127.0.0.1:${port}`;
+  await until(async () => {
+    assert.equal(node.exitCode ?? node.signalCode, null);
+    return (await fetch(`${url}/readyz`).catch(String)).ok;
+  });
+  return { node, url, cwd };
+}
+
+/** Waits until a condition outside the page holds. */
+export async function until(holds) {
+  for (const deadline = Date.now() + TIMEOUT_MS; !(await holds()); await sleep(100)) {
+    assert.ok(Date.now() < deadline, `timed out waiting for ${holds}`);
+  }
+}
+
+/** Pastes text into a field through the clipboard. */
+export async function paste(field, text) {
+  await field.page().context().grantPermissions(["clipboard-write"]);
+  await field.focus();
+  await field.evaluate((_, it) => globalThis.navigator.clipboard.writeText(it), text);
+  await field.press("ControlOrMeta+V");
 }
 
 /** Waits until some visible element has the text. */

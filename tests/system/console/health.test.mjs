@@ -1,15 +1,12 @@
 // The Cluster view: its verdict and gauges, in health and during an outage.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { execFileSync } from "node:child_process";
+import { renameSync, writeFileSync } from "node:fs";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkLayouts, freePorts, go, press, see, start, tabTo } from "./harness.mjs";
+import { checkLayouts, go, press, see, start, startNode, tabTo, until } from "./harness.mjs";
 
 const cluster = await start();
 after(() => cluster.stop());
@@ -60,17 +57,50 @@ test("a healthy cluster needs no action, until a resource nears its limit", asyn
   }
 });
 
-test("free space is red for a full disk, but not for a hung one", async (t) => {
+test("a gauge is red, and not reassuring, under its own alarms only", async (t) => {
   const page = await cluster.open(t, cluster.url("A"));
-  const red = page.getByRole("region", { name: "Disk" }).locator("b.error");
-  for (const [code, count] of Object.entries({ disk_hung: 0, disk_full: 1 })) {
+  const red = page.locator(".gauges .card:has(b.error)");
+  for (const [code, resources, expected] of [
+    ["disk_hung", {}, /^$/],
+    ["disk_full", { disk_available_bytes: 0 }, /^Disk0 B freeof .* on node \w$/],
+    ["backup_failed", { backup_age_s: null }, /^Last backupNone knownScheduled backups fail/],
+    ["archive_failed", { archive_lag_ms: null }, /^ArchiveFailing/],
+    ["archive_gap", { archive_lag_ms: 0 }, /^ArchiveIncomplete/],
+    ["archive_lagging", { archive_lag_ms: 40_000 }, /^Archive40 seconds behind/],
+  ]) {
     await intercept(page, (json) => {
-      json.alarms = [code];
+      Object.assign(json.resources, resources);
       for (const member of json.cluster.members) member.alarms = [{ code, message: code }];
     });
     await gauge(page, "Alarms", code);
-    assert.equal(await red.count(), count, code);
+    await until(async () => expected.test(await red.allTextContents()));
+    assert.ok((await red.count()) <= 1, code);
   }
+});
+
+test("the gauges show a node's failing backups and archive, and its old certificate", async (t) => {
+  const { url, cwd } = await startNode(t, (cwd) => {
+    execFileSync(process.env.RAFTKV, ["certs", "--out=.", "--days=3", "S=localhost"], { cwd });
+    const tls = ["cert-file=S.pem", "key-file=S.key", "ca-cert-file=ca.pem", "mode=mixed"];
+    const stores = ["--backup-dir=backups", "--backup-interval=1s", `--archive=${cwd}/archive`];
+    return [...tls.map((flag) => `--tls-${flag}`), ...stores];
+  });
+  const page = await cluster.open(t, url);
+  const red = (name, text) => see(page.getByRole("region", { name }).locator("b.error"), text);
+  await red("Certificates", "3 days left");
+  await gauge(page, "Archive", "Up to date");
+  await gauge(page, "Last backup", "From node S");
+  for (const dir of ["backups", "archive"]) {
+    renameSync(`${cwd}/${dir}`, `${cwd}/${dir}.moved`);
+    writeFileSync(`${cwd}/${dir}`, "");
+  }
+  const headers = { "Content-Type": "application/json" };
+  assert.ok((await fetch(`${url}/kv/k`, { method: "PUT", headers, body: '{"value":"1"}' })).ok);
+  await red("Last backup", /\d seconds? ago/);
+  await gauge(page, "Last backup", "Scheduled backups fail");
+  await red("Archive", /\d seconds? behind/);
+  assert.equal(await page.locator(".gauges b.error").count(), 3);
+  assert.doesNotMatch(await page.getByLabel("Verdict").innerText(), /No action is needed/);
 });
 
 test("a node that knows no leader is not called the leader", async (t) => {
@@ -131,18 +161,8 @@ test("a cluster above maxmemory says what it still serves", async (t) => {
 });
 
 test("a single node shows its backups and archive, and its own end", async (t) => {
-  const [cwd, port] = [mkdtempSync(join(tmpdir(), "raftkv-console-")), await freePorts()];
-  const ports = ["http", "resp", "grpc"].map((name, at) => `--${name}-port=${port + at}`);
-  const dirs = ["--data-dir=data", "--backup-dir=backups", `--archive=${cwd}/archive`];
-  const args = ["serve", "--node-id=S", "--host=127.0.0.1", ...ports, ...dirs];
-  const node = spawn(process.env.RAFTKV, args, { cwd, stdio: "ignore", timeout: 5 * 60_000 });
-  const exited = once(node, "exit").then(() => rmSync(cwd, { recursive: true }));
-  t.after(() => node.kill("SIGKILL") && exited);
-  const url = `http://127.0.0.1:${port}`;
-  while (!(await fetch(`${url}/readyz`).catch(String)).ok) {
-    assert.equal(node.exitCode ?? node.signalCode, null);
-    await sleep(100);
-  }
+  const flags = (cwd) => ["--backup-dir=backups", `--archive=${cwd}/archive`];
+  const { node, url } = await startNode(t, flags);
   const page = await cluster.open(t, url);
   await verdict(page, "Serving. The cluster tolerates no failure.");
   await gauge(page, "Last backup", /\d seconds? ago/);
@@ -191,6 +211,19 @@ test("a lost quorum is explained in every view", async (t) => {
   await page.getByLabel("Command", { exact: true }).fill("set a 1");
   await press(page, "Run");
   await see(page, "(error) The cluster has no leader, so nothing was done.");
+});
+
+test("without its own node, a console calls the others unknown, and links to them", async (t) => {
+  const playground = await cluster.open(t, cluster.link);
+  await press(playground, "Restart B");
+  const page = await cluster.open(t, cluster.url("A"));
+  await page.getByRole("row", { name: /^B (leader|follower) healthy/ }).waitFor();
+  await press(playground, "Kill A");
+  await verdict(page, /State unknown.*Other nodes: B C$/);
+  await page.getByRole("row", { name: /^B unknown unknown/ }).waitFor();
+  await see(page.locator("#summary"), "State unknown");
+  await go(page, "Node B");
+  await verdict(page, "Not serving on node B");
 });
 
 test("a cluster whose links are all cut has no quorum and no healthy peer", async (t) => {

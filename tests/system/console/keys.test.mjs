@@ -213,7 +213,11 @@ test("a page of another origin cannot run a command", async (t) => {
 });
 
 for (const [what, key, query, shown] of [
-  ["a backslash", "App\\Models", "App\\Mod", "App\\\\Models"],
+  ["a backslash", "App\\Models", "App\\Mod", "App\\Models"],
+  ["a backslash before n", "D:\\new\\temp", "D:\\new\\t", "D:\\new\\temp"],
+  ["a backslash in a pattern", "\\\\host\\root", "*\\host\\r*", "\\\\host\\root"],
+  ["a line break", "two\nlines", "two\\x0al", "two\\x0alines"],
+  ["the text of an escape", "E:\\x86", "E:\\x5cx8", "E:\\x5cx86"],
   ["a question mark", "page?a[0]=1", "page?a[0]=1", "page?a[0]=1"],
   ["a star", "rate*2", "rate\\*", "rate*2"],
   ["outer spaces", " a b ", " a", "\\x20a b\\x20"],

@@ -1,6 +1,7 @@
 // The playground, as a new user would try it. The tests share one cluster, and run in order.
 
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { after, test } from "node:test";
 
 import { go, press, screenshot, see, start } from "./harness.mjs";
@@ -41,15 +42,15 @@ test("an isolated leader's entries are replaced", async (t) => {
   await see(page, /Leader [BC]/);
   await write(page, "lock:report", "worker-1");
   await write(page, "jobs:done", "42");
-  // Group commit may put the three stale writes into one entry.
-  await page.locator(".entry.stale", { hasText: "playground:stale" }).first().waitFor();
+  await see(page, "Node A was sent a write,");
+  await page.locator(".entry.stale", { hasText: "playground:stale" }).waitFor();
   await see(page.locator(".logs"), "set jobs:done");
   await screenshot(page, "playground");
   await press(page, "Reconnect A");
   await see(page, "Node A replaced its entries");
   await see(page, "Leader A");
   assert.equal(await page.locator(".logs").getByText("playground:stale").count(), 0);
-  assert.equal(String(cluster.redis(["exists", "playground:stale:1"])), "0");
+  assert.equal(String(cluster.redis(["exists", "playground:stale"])), "0");
 });
 
 test("a paused leader is replaced, and a stopped node catches up by snapshot", async (t) => {
@@ -58,6 +59,9 @@ test("a paused leader is replaced, and a stopped node catches up by snapshot", a
   await see(page, /Leader [BC]/);
   await press(page, "Resume A");
   await see(page, "Leader A");
+  // The leader keeps more of its log for a stopped node when it has more data.
+  cluster.redis(["set", "ballast"], randomBytes(3 << 20));
+  await see(page.locator(".logs"), "large write");
   await press(page, "Kill C");
   await role(page, "C", "stopped");
   await press(page, "Compact the leader's log");
@@ -65,6 +69,25 @@ test("a paused leader is replaced, and a stopped node catches up by snapshot", a
   await press(page, "Restart C");
   await see(page, "Node C installed a snapshot");
   await screenshot(page, "playground-dark");
+});
+
+test("a request goes to the chosen node, or else names the node that got it", async (t) => {
+  const page = await cluster.open(t, cluster.link);
+  await see(page, "Leader A");
+  for (const link of ["A–B", "A–C"]) await press(page, `Cut ${link}`);
+  await see(page, /Leader [BC]/);
+  await write(page, "C:\\new", "majority");
+  await see(page, /Sent to node [BC]\. OK/);
+  await role(page, "A", "pre-candidate");
+  await page.getByLabel("Send to").selectOption("A");
+  await page.getByLabel("Value").fill("minority");
+  await press(page, "Write");
+  await see(page, "Sent to node A. The cluster has no leader");
+  for (const link of ["A–B", "A–C"]) await press(page, `Heal ${link}`);
+  await see(page, "Leader A");
+  await press(page, "Read");
+  await see(page, 'Sent to node A. The value is "majority"');
+  assert.equal(String(cluster.redis(["get", "C:\\new"])), "majority");
 });
 
 test("the page reloads, and restarts the nodes, after all were killed", async (t) => {

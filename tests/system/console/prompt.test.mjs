@@ -1,9 +1,11 @@
 // The command prompt, on a follower.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect } from "node:net";
 import { after, test } from "node:test";
 
-import { checkLayouts, go, see, start, tabTo } from "./harness.mjs";
+import { checkLayouts, go, paste, press, see, start, tabTo, until } from "./harness.mjs";
 
 const cluster = await start();
 after(() => cluster.stop());
@@ -90,6 +92,60 @@ test("a flush runs only after a confirmation", async (t) => {
   page.once("dialog", (dialog) => dialog.accept());
   await run(page, "flushdb", "OK");
   assert.equal(redis("exists precious"), "0");
+});
+
+test("a command that disturbs other clients runs only after a confirmation", async (t) => {
+  redis("set precious 1");
+  const page = await openPrompt(t);
+  const lines = ["SHUTDOWN", "swapdb 0 1", "failover", "client kill type normal", "acl deluser a"];
+  for (const line of [...lines, "client pause 9000", `eval "redis.call('SWAPDB', 0, 1)" 0`]) {
+    await run(page, line, "Cancelled.");
+  }
+  await run(page, "exists precious", "(integer) 1");
+});
+
+test("pasted lines are not joined into one command", async (t) => {
+  redis("mset a 1 b 2");
+  const page = await openPrompt(t);
+  const input = page.getByLabel("Command", { exact: true });
+  await paste(input, "DEL a\nGET b");
+  assert.match(await input.evaluate((it) => it.validationMessage), /several lines/);
+  assert.equal(await input.inputValue(), "");
+  await paste(input, "MGET a b\r\n");
+  await page.keyboard.press("Enter");
+  await see(page, '1) "1" 2) "2"');
+});
+
+test("a blocking command is cancelled, with the lines that were typed ahead", async (t) => {
+  const blocked = () => /blocked_clients:(\d+)/.exec(redis("info clients"))[1];
+  for (const [url, cancel] of [
+    [`${cluster.url("A")}/ui`, (page) => page.keyboard.press("Control+C")],
+    [cluster.link, (page) => press(page, "Cancel")],
+  ]) {
+    const page = await cluster.open(t, `${url}#prompt`);
+    for (const line of ["blpop nothing 0", "set ahead 1"]) {
+      await page.getByLabel("Command", { exact: true }).fill(line);
+      await page.keyboard.press("Enter");
+    }
+    await until(() => blocked() === "1");
+    const began = Date.now();
+    await cancel(page);
+    await see(page, "(unknown) Cancelled.");
+    await until(() => blocked() === "0");
+    assert.ok(Date.now() - began < 20_000, "the command has only timed out");
+    await run(page, "exists ahead", "(integer) 0");
+  }
+});
+
+test("CLIENT LIST shows a line for each of many clients", async (t) => {
+  const clients = Array.from({ length: 100 }, () => connect(cluster.port("C"), "127.0.0.1"));
+  t.after(() => clients.forEach((client) => client.destroy()));
+  clients.forEach((client) => client.write("CLIENT SETNAME crowd\r\n"));
+  await Promise.all(clients.map((client) => once(client, "data")));
+  const page = await openPrompt(t);
+  await run(page, "client list", "name=crowd");
+  const reply = await page.getByRole("log").locator("pre").textContent();
+  assert.equal(reply.match(/^id=.* name=crowd /gm).length, 100);
 });
 
 test("unquoted JSON is refused, not stored without its quotes", async (t) => {

@@ -22,7 +22,7 @@ test("a user without scripts, transactions, GET or INFO edits its own hash", asy
   const url = cluster.url("B").replace("http", "https");
   const page = await cluster.open(t, url, { ignoreHTTPSErrors: true });
   await logIn(page, "editor", "e");
-  await see(page, "The cluster's state is hidden.");
+  await see(page, /The cluster's state is hidden.*Other nodes: A C$/);
   await go(page, "Keys");
   await see(page.getByRole("button", { name: "team:", exact: true }), "3 keys");
   assert.deepEqual(await rows(page), ["team:", "team:a:", "team:b"]);
@@ -39,10 +39,22 @@ test("a user without scripts, transactions, GET or INFO edits its own hash", asy
   }
 
   redis("acl setuser editor -scan");
+  await press(page, "Cancel");
   await search(page, "team:a:2");
   await go(page, "Open the key with this name");
   await see(page.locator(".name"), "team:a:2");
   await see(page, "hash, 1 element");
+});
+
+test("a user without INFO sees the nodes as unknown, and logs out", async (t) => {
+  redis("acl setuser blind on >b ~* +get");
+  const page = await cluster.open(t, cluster.link);
+  await logIn(page, "blind", "b");
+  for (const id of "ABC") await see(page.getByRole("region", { name: `Node ${id}` }), "unknown");
+  assert.doesNotMatch(await page.locator("main").textContent(), /unreachable/);
+  await press(page, "Log out");
+  await page.getByRole("button", { name: "Log in" }).waitFor();
+  assert.equal(await page.locator("main").textContent(), "");
 });
 
 test("a restricted user sees only its own keys, and has no controls", async (t) => {
@@ -64,7 +76,7 @@ test("a restricted user sees only its own keys, and has no controls", async (t) 
   assert.doesNotMatch(await page.content(), /secret:/);
   await go(page, "app:name");
   await press(page, "Save");
-  await see(page, /no permissions to run the 'set' command. Switch user/);
+  await see(page, /no permissions to run the 'set' command. Log in as another user/);
 
   redis("acl deluser reader");
   await page.getByRole("button", { name: "Log in" }).waitFor();
@@ -83,4 +95,21 @@ test("a node serves the console over TLS", async (t) => {
   await logIn(page, "default", "sésame");
   await page.getByRole("row", { name: /^C (leader|follower) healthy/ }).waitFor();
   await see(page.getByRole("region", { name: "Certificates" }), /\d+ (days|years) left/);
+});
+
+test("an administrator logs in after all nodes were killed, and restarts them", async (t) => {
+  const page = await cluster.open(t, cluster.link);
+  await logIn(page, "default", "sésame");
+  for (const node of "BC") await press(page, `Kill ${node}`);
+  await see(page, "No node answers");
+  await page.reload();
+  await logIn(page, "default", "wrong");
+  await see(page, "No node can confirm this login");
+  for (const node of "AB") {
+    await page.reload();
+    await logIn(page, "default", "sésame");
+    await press(page, `Restart ${node}`);
+    await see(page, `Node ${node} was restarted`);
+  }
+  await see(page, /Leader [AB]/);
 });

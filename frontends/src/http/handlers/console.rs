@@ -35,20 +35,22 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Body limit: fits one status report per member of the largest cluster.
 const VIEWS_BYTES_MAX: usize = 4 << 20;
 
-/// `GET /ui/api/session`: the node that answers, the user, and any shards.
+/// `GET /ui/api/session`: the node that answers, the user, the members, and any shards.
 pub(crate) async fn session(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let (caller, node) = (requester.caller()?, app.backend.cluster().node);
+    let map = shard_map(&app, &headers);
     let mut session = json!({
         "node": node.as_str(),
         "user": app.access.has_users().then(|| String::from_utf8_lossy(caller.name())),
         "admin": Needs::AllData.check(caller.user()).is_ok(),
+        "members": map.shards.get(usize::from(map.shard)).map(|group| &group.members),
     });
     if let Some(shards) = &app.backend.services.shards {
-        session["shards"] = json!(shard_map(&app, &headers));
+        session["shards"] = json!(map);
         session["shards"]["hash_tag"] = hash_tag(shards.own).into();
     }
     Ok(response::json(StatusCode::OK, session.to_string()))

@@ -17,8 +17,8 @@ use raftkv_api_client::{Endpoint, Error};
 use raftkv_frontends::http::{self, PlaygroundResponse};
 use raftkv_storage::keyspace::acl::Hash;
 use raftkv_storage::types::NodeId;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -30,7 +30,6 @@ use super::recording::Recording;
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request for the recording waits for a node to confirm a known administrator.
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(250);
-const STALE_WRITES: usize = 3;
 const ADMINS_MAX: usize = 16;
 
 /// The cluster as the main loop sees it.
@@ -48,9 +47,9 @@ pub(super) struct Playground {
     recording: Recording,
     /// The percent-encoded hash tag that puts a key into the nodes' shard. Empty without shards.
     hash_tag: String,
-    /// Hashes of the credentials of recent administrators. They count only while no node answers,
-    /// so that the user who has killed all nodes can restart them.
-    admins: Mutex<VecDeque<Hash>>,
+    /// Recent administrators, by the hash of their credentials. They count only while no node
+    /// answers, so that the user who has killed all nodes can restart them.
+    admins: Mutex<VecDeque<(Hash, Session)>>,
 }
 
 #[derive(Deserialize)]
@@ -81,6 +80,7 @@ impl http::Playground for Playground {
                 "/ui/api/control" => self.control(&request).await,
                 "/ui/api/link" => self.set_link(&request).await,
                 "/ui/api/recording" => self.read_recording(&request).await,
+                "/ui/api/session" => return self.session(request).await,
                 _ => return self.proxy(request).await,
             };
             body.map_or_else(|refusal| refusal, |body| respond(StatusCode::OK, body))
@@ -100,12 +100,33 @@ impl Playground {
         Self { endpoints, view, events, recording, hash_tag, admins: Mutex::default() }
     }
 
-    async fn proxy(&self, request: Request<Bytes>) -> PlaygroundResponse {
-        let id = request.uri().query().and_then(|it| it.strip_prefix("id="));
-        match id.and_then(|id| self.find_node(id)) {
-            Some(id) => self.send_to_node(id, request).await,
-            None => self.send_to_any(request).await,
+    /// A query that starts with `id=` chooses the node. If more follows, the node gets only that.
+    async fn proxy(&self, mut request: Request<Bytes>) -> PlaygroundResponse {
+        let uri = request.uri().clone();
+        let query = uri.query().and_then(|it| it.strip_prefix("id=")).unwrap_or_default();
+        let (name, rest) = query.split_once('&').unwrap_or((query, ""));
+        let Some(id) = self.find_node(name) else { return self.send_to_any(request).await };
+        if !rest.is_empty() {
+            *request.uri_mut() = format!("{}?{rest}", uri.path()).parse().unwrap_or(uri);
         }
+        self.send_to_node(id, request).await
+    }
+
+    /// `GET /ui/api/session`. While no node can confirm a login, only a recent administrator gets
+    /// in, so that it can restart the nodes after a reload of the page.
+    async fn session(&self, request: Request<Bytes>) -> PlaygroundResponse {
+        let hash = credentials(request.headers());
+        let response = self.send_to_any(request).await;
+        let admins = self.admins();
+        if !response.status().is_server_error() || admins.is_empty() {
+            return response;
+        }
+        let Some((_, session)) = admins.iter().find(|(known, _)| *known == hash) else {
+            let message = "no node can confirm this login; use that of an administrator who has \
+                           opened the playground before";
+            return error(StatusCode::UNAUTHORIZED, "unconfirmed", message);
+        };
+        respond(StatusCode::OK, json!(session).to_string())
     }
 
     fn find_node(&self, name: &str) -> Option<NodeId> {
@@ -137,7 +158,7 @@ impl Playground {
 
     /// `GET /ui/api/recording?from=`. Without `from`, the reply has no records.
     async fn read_recording(&self, request: &Request<Bytes>) -> Result<String, PlaygroundResponse> {
-        let is_known = self.admins().contains(&credentials(request.headers()));
+        let is_known = self.is_known_admin(&credentials(request.headers()));
         let check = self.check_admin(request.headers());
         if is_known {
             timeout(RECHECK_TIMEOUT, check).await.unwrap_or(Ok(()))?;
@@ -211,24 +232,21 @@ impl Playground {
         }
         let is_stale_leader = action == Action::Isolate && was_leader && self.endpoints.len() > 1;
         if is_stale_leader {
-            self.send_stale_writes(id, request.headers());
+            self.send_stale_write(id, request.headers());
         }
-        Ok(json!({ "stale_writes": is_stale_leader }).to_string())
+        Ok(json!({ "stale_write": is_stale_leader }).to_string())
     }
 
-    /// Gives an isolated leader entries that it cannot commit. It steps down within an election
-    /// timeout, before a person could send one. The keys expire, in case a write is retried.
-    fn send_stale_writes(&self, id: NodeId, headers: &HeaderMap) {
-        for number in 1..=STALE_WRITES {
-            let body = Bytes::from_static(br#"{"value":"stale","ttl_ms":10000}"#);
-            let mut request = Request::new(body);
-            *request.method_mut() = Method::PUT;
-            let path = format!("/kv/playground:stale:{number}{}", self.hash_tag);
-            *request.uri_mut() = path.parse().expect("the path is valid");
-            *request.headers_mut() = headers.clone();
-            let endpoint = self.endpoints[&id].clone();
-            tokio::spawn(async move { drop(relay(&endpoint, request).await) });
-        }
+    /// Gives an isolated leader an entry that it cannot commit. It steps down within an election
+    /// timeout, before a person could send one. The key expires, in case the write is retried.
+    fn send_stale_write(&self, id: NodeId, headers: &HeaderMap) {
+        let mut request = Request::new(Bytes::from_static(br#"{"value":"stale","ttl_ms":10000}"#));
+        *request.method_mut() = Method::PUT;
+        let path = format!("/kv/playground:stale{}", self.hash_tag);
+        *request.uri_mut() = path.parse().expect("the path is valid");
+        *request.headers_mut() = headers.clone();
+        let endpoint = self.endpoints[&id].clone();
+        tokio::spawn(async move { drop(relay(&endpoint, request).await) });
     }
 
     async fn check_admin(&self, headers: &HeaderMap) -> Result<(), PlaygroundResponse> {
@@ -238,34 +256,40 @@ impl Playground {
         *request.headers_mut() = headers.clone();
         let response = self.send_to_any(request).await;
         if response.status().is_server_error() {
-            return if self.admins().contains(&hash) { Ok(()) } else { Err(response) };
+            return if self.is_known_admin(&hash) { Ok(()) } else { Err(response) };
         }
         if response.status() != StatusCode::OK {
-            self.admins().retain(|known| *known != hash);
+            self.admins().retain(|(known, _)| *known != hash);
             return Err(response);
         }
         let body = response.into_body().collect().await.map(|body| body.to_bytes());
         let body = body.map_err(|_| unavailable("stopped", "the node has stopped; try again"))?;
         let session = serde_json::from_slice::<Session>(&body);
         let mut admins = self.admins();
-        admins.retain(|known| *known != hash);
-        if !session.is_ok_and(|session| session.admin) {
+        admins.retain(|(known, _)| *known != hash);
+        let Some(session) = session.ok().filter(|session| session.admin) else {
             let message = "the playground needs an admin user who may read all keys";
             return Err(error(StatusCode::FORBIDDEN, "forbidden", message));
-        }
+        };
         admins.truncate(ADMINS_MAX - 1);
-        admins.push_front(hash);
+        admins.push_front((hash, session));
         Ok(())
     }
 
-    fn admins(&self) -> MutexGuard<'_, VecDeque<Hash>> {
+    fn is_known_admin(&self, hash: &Hash) -> bool {
+        self.admins().iter().any(|(known, _)| known == hash)
+    }
+
+    fn admins(&self) -> MutexGuard<'_, VecDeque<(Hash, Session)>> {
         self.admins.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The answer to `GET /ui/api/session`.
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 struct Session {
+    node: String,
+    user: Option<String>,
     admin: bool,
 }
 

@@ -5,6 +5,12 @@ import { ApiError, replyError } from "./errors.js";
 import { encodeCommands, parseReplies, text } from "./resp.js";
 
 /** @import { Command, Reply } from "./resp.js" */
+/**
+ * @typedef {object} Options
+ * @property {number} [bytesMax] the limit on all replies together
+ * @property {AbortSignal} [signal] closes the connection, which cancels a blocking command
+ * @property {string} [node] in the playground, the node that gets the commands
+ */
 
 export { ApiError };
 
@@ -26,21 +32,27 @@ export function setCredentials(user, password) {
   authorization = { Authorization: `Basic ${toBase64(encode(`${user}:${password}`))}` };
 }
 
+/** @returns {void} */
+export function forgetCredentials() {
+  authorization = {};
+}
+
 /**
  * Sends a GET, or a POST if there is content. Throws unless the status is 200.
  * @param {string} path
- * @param {{type: string, body: BodyInit}} [content]
+ * @param {{type: string, body: BodyInit, signal?: AbortSignal}} [content]
  * @param {boolean} mayWrite
  * @param {boolean} isPoll whether the node answers without waiting for a leader
  * @returns {Promise<Response>}
  */
 async function send(path, content, mayWrite = content !== undefined, isPoll = !content) {
   const credentials = authorization;
+  const timeout = AbortSignal.timeout(isPoll ? GET_TIMEOUT_MS : POST_TIMEOUT_MS);
   const response = await fetch(path, {
     method: content ? "POST" : "GET",
     headers: content ? { ...credentials, "Content-Type": content.type } : credentials,
     body: content?.body,
-    signal: AbortSignal.timeout(isPoll ? GET_TIMEOUT_MS : POST_TIMEOUT_MS),
+    signal: content?.signal ? AbortSignal.any([timeout, content.signal]) : timeout,
   }).catch(() => {
     throw lostReply(mayWrite);
   });
@@ -102,12 +114,13 @@ export async function callVerdict(views) {
  * Runs commands on one new connection, and returns one reply for each, including errors.
  * @param {number} db
  * @param {Command[]} commands
- * @param {number} bytesMax the limit on all replies together
+ * @param {Options} options
  * @returns {Promise<Reply[]>}
  */
-export async function pipeline(db, commands, bytesMax = REPLY_BYTES_MAX) {
-  const content = { type: "application/x-resp", body: encodeCommands(commands) };
-  const reader = (await send(`/ui/api/commands?db=${db}`, content)).body?.getReader();
+export async function pipeline(db, commands, { bytesMax = REPLY_BYTES_MAX, signal, node } = {}) {
+  const content = { type: "application/x-resp", body: encodeCommands(commands), signal };
+  const query = node ? `id=${node}&db=${db}` : `db=${db}`;
+  const reader = (await send(`/ui/api/commands?${query}`, content)).body?.getReader();
   const chunks = [];
   for (let size = 0; reader;) {
     // A broken stream counts as its end, which leaves replies missing.
@@ -130,11 +143,11 @@ export async function pipeline(db, commands, bytesMax = REPLY_BYTES_MAX) {
  * Runs one command. An error reply is thrown.
  * @param {number} db
  * @param {Command} command
- * @param {number} [bytesMax]
+ * @param {Options} [options]
  * @returns {Promise<Reply>}
  */
-export async function call(db, command, bytesMax) {
-  return expectSuccess((await pipeline(db, [command], bytesMax))[0]);
+export async function call(db, command, options) {
+  return expectSuccess((await pipeline(db, [command], options))[0]);
 }
 
 /**

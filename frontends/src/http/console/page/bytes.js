@@ -92,6 +92,27 @@ export function unescape(text, others) {
 }
 
 /**
+ * Rewrites the result of `escape` so that \xHH is its only escape, and `C:\new` appears as it is.
+ * @param {string} escaped
+ * @returns {string} a text from which `unescapeName` restores the bytes
+ */
+export function withHexEscapes(escaped) {
+  return escaped.replace(/\\([\\nrt])(?=(x[0-9a-fA-F]{2})?)/g, (_, letter, hex) =>
+    letter === "\\" && !hex ? letter : escapeAll(encode(ESCAPED[letter] ?? letter)),
+  );
+}
+
+/**
+ * Resolves only \xHH.
+ * @param {string} text
+ * @returns {Uint8Array}
+ */
+export function unescapeName(text) {
+  const parts = text.split(/\\x([0-9a-fA-F]{2})/);
+  return concat(parts.map((it, at) => (at % 2 ? Uint8Array.of(parseInt(it, 16)) : encode(it))));
+}
+
+/**
  * @param {Uint8Array[]} parts
  * @returns {Uint8Array<ArrayBuffer>}
  */
@@ -135,7 +156,8 @@ export function preview(bytes, limit) {
 }
 
 /**
- * As `preview`, but an empty name and any kind of space at either end are visible.
+ * As `preview`, but with only \xHH as an escape. An empty name and any kind of space at either end
+ * are visible.
  * @param {Uint8Array} name
  * @param {number} limit
  * @returns {string}
@@ -143,7 +165,8 @@ export function preview(bytes, limit) {
 export function previewName(name, limit) {
   // Only the empty name appears as two quotes.
   const hidden = /^\p{Zs}|\p{Zs}$|^"(?="$)/gu;
-  return preview(name, limit).replace(hidden, (text) => escapeAll(encode(text))) || '""';
+  const shown = withHexEscapes(preview(name, limit));
+  return shown.replace(hidden, (text) => escapeAll(encode(text))) || '""';
 }
 
 /**

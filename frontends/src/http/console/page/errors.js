@@ -2,7 +2,7 @@
 
 import { explainRedirect } from "./shards.js";
 
-const CHECK = "If this was a write, it may have been applied; check before you repeat it.";
+export const CHECK = "If this was a write, it may have been applied; check before you repeat it.";
 const BUSY = "The cluster is too busy, so nothing was done. Try again in a moment.";
 
 /** @type {Record<string, string>} By the error codes of the HTTP API. */
@@ -50,7 +50,7 @@ export class ApiError extends Error {
    * @param {string} message used unless the code has a sentence of its own
    */
   constructor(code, message = "") {
-    const remedy = code === "forbidden" ? " Switch user, or ask an administrator for access." : "";
+    const remedy = code === "forbidden" ? " Log in as another user, or ask for access." : "";
     super(SENTENCES[code] ?? sentence(message) + remedy);
     this.code = code;
   }

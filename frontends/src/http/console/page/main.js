@@ -1,18 +1,21 @@
 // The console's entry point: login, navigation and theme.
 
-import { callJson, session, setCredentials } from "./api.js";
+import { callJson, forgetCredentials, session, setCredentials } from "./api.js";
 import { showShards } from "./cluster/shards.js";
 import { verdict } from "./cluster/verdict.js";
 import { clusterView, outageBanner } from "./cluster/view.js";
 import { CourseView } from "./diagram/course.js";
 import { describe, html, patch } from "./dom.js";
 import { hasCode } from "./errors.js";
+import { hasUnsaved, mayDiscard, refuseSeveralLines } from "./fields.js";
 import { KeysView } from "./keys/view.js";
 import { Nodes } from "./nodes.js";
 import { PromptView } from "./prompt/view.js";
 import { logsCard } from "./raft.js";
 import { sharding } from "./shards.js";
 
+/** @import { Address } from "./nodes.js" */
+/** @import { ShardMap } from "./shards.js" */
 /**
  * @typedef {object} View
  * @property {HTMLElement} element
@@ -33,8 +36,9 @@ let login = new AbortController();
 /** @returns {void} */
 function showLogin() {
   login.abort();
+  forgetCredentials();
   ["main", "views", "summary", "user"].forEach((id) => part(id).replaceChildren());
-  part("switch-user").hidden = true;
+  part("log-out").hidden = true;
   part("login").hidden = false;
   part("login-password").focus();
 }
@@ -52,10 +56,10 @@ async function start() {
     /** @type {{playground_nodes: string[], playground_url: string | null}} */
     const mode = await callJson("/ui/mode.json");
     const ids = mode.playground_nodes;
-    /** @type {{node: string, user: string | null, shards?: typeof sharding.map}} */
-    const { node, user, shards } = await callJson("/ui/api/session").catch((error) => {
+    /** @type {{node: string, user: string | null, members?: Address[], shards?: ShardMap}} */
+    const { node, user, members, shards } = await callJson("/ui/api/session").catch((error) => {
       // The playground must open without a running node, to restart one.
-      if (error.code === "stopped") return { node: ids[0], user: "" };
+      if (error.code === "stopped") return { node: ids[0], user: null };
       throw error;
     });
     const playground = ids.length > 0 && (await import("./playground.js"));
@@ -64,9 +68,9 @@ async function start() {
     part("login").hidden = true;
     part("login-error").textContent = field("login-password").value = "";
     part("user").textContent = user;
-    part("switch-user").hidden = user === null;
+    part("log-out").hidden = user === null;
 
-    const nodes = new Nodes(playground ? ids : [node]);
+    const nodes = new Nodes(playground ? ids : [node], members ?? []);
     ended.addEventListener("abort", () => nodes.stop());
     nodes.addEventListener("change", () => summarize(nodes), { signal: ended });
     /** @type {Record<string, View>} */
@@ -75,10 +79,11 @@ async function start() {
       Cluster: { element: clusterView(nodes, ended) },
       Raft: { element: logsCard(nodes, 24) },
       Keys: new KeysView(),
-      Prompt: new PromptView(),
+      Prompt: new PromptView(ended),
       Course: new CourseView(ended),
     };
     for (const { element } of [views.Keys, views.Prompt]) element.prepend(outageBanner(nodes));
+    guardEdits(views.Keys.element, ended);
     void showShards(views, ended);
     navigate(views, mode.playground_url, ended);
   } catch (error) {
@@ -93,6 +98,17 @@ async function start() {
 }
 
 /**
+ * Asks before a logout or the closing of the page discards an edit, also in a hidden view.
+ * @param {HTMLElement} view
+ * @param {AbortSignal} signal
+ * @returns {void}
+ */
+function guardEdits(view, signal) {
+  part("log-out").addEventListener("click", () => mayDiscard(view) && showLogin(), { signal });
+  addEventListener("beforeunload", (it) => hasUnsaved(view) && it.preventDefault(), { signal });
+}
+
+/**
  * @param {Nodes} nodes
  * @returns {void}
  */
@@ -100,7 +116,7 @@ function summarize(nodes) {
   const cluster = nodes.judgement?.cluster;
   const problems = nodes.troubles().length;
   let text = cluster?.leader ? `Leader ${cluster.leader}, term ${cluster.term}` : "No leader known";
-  if (!cluster) text = nodes.verdictProblem ? "State unknown" : "No node answers";
+  if (!cluster) text = nodes.areAllDown() ? "No node answers" : "State unknown";
   if (problems > 0) text += problems === 1 ? ", 1 problem" : `, ${problems} problems`;
   if (sharding.map) text = `Shard ${sharding.map.shard}: ${text}`;
   const { tone } = verdict(nodes);
@@ -151,7 +167,8 @@ function rememberTheme() {
 
 rememberTheme();
 session.addEventListener("unauthorized", showLogin);
-part("switch-user").addEventListener("click", showLogin);
+addEventListener("paste", refuseSeveralLines);
+addEventListener("drop", refuseSeveralLines);
 part("login").addEventListener("submit", (event) => {
   event.preventDefault();
   setCredentials(field("login-user").value, field("login-password").value);

@@ -35,6 +35,7 @@ import { ApiError } from "./errors.js";
  * @property {State | null} state its last answer
  * @property {number} time when that arrived, in milliseconds
  * @property {Problem | null} problem why the last poll failed
+ * @typedef {{id: string, http: string}} Address
  */
 
 /**
@@ -54,6 +55,7 @@ export class Nodes extends EventTarget {
   /** @type {Map<string, Node>} */
   #nodes = new Map();
   #fixedIds;
+  #addresses;
   #isStopped = false;
   #isVerdictDue = false;
   #judgedAt = 0;
@@ -62,9 +64,13 @@ export class Nodes extends EventTarget {
   /** Why the last request for a verdict failed. */
   verdictProblem = "";
 
-  /** @param {string[]} ids the nodes that are polled even if no member lists them */
-  constructor(ids) {
+  /**
+   * @param {string[]} ids the nodes that are polled even if no member lists them
+   * @param {Address[]} addresses the members at the time of the login
+   */
+  constructor(ids, addresses) {
     super();
+    this.#addresses = addresses;
     this.#fixedIds = ids;
     this.#followMembers();
   }
@@ -110,9 +116,24 @@ export class Nodes extends EventTarget {
     return this.#nodes.get(this.#fixedIds[0])?.problem?.message ?? "Connecting…";
   }
 
+  /** @returns {boolean} whether the playground has stopped or paused every node */
+  areAllDown() {
+    return this.all().every((node) => ["stopped", "paused"].includes(condition(node)));
+  }
+
+  /** @returns {Address[]} the last known members that the page reaches only through its own node */
+  others() {
+    return this.#addresses.filter(({ id }) => !this.#fixedIds.includes(id));
+  }
+
   /** @returns {void} */
   #followMembers() {
-    const members = this.bestView()?.cluster.members.map((member) => member.id);
+    const listed = this.bestView()?.cluster.members;
+    const members = listed?.map((member) => member.id);
+    // The addresses of the login are preferred, because they have no wildcards.
+    const known = (/** @type {Address} */ { id }) =>
+      this.#addresses.find((it) => it.id === id && it.http);
+    if (listed) this.#addresses = listed.map((member) => known(member) ?? member);
     const ids = new Set([...this.#fixedIds, ...(members ?? this.#nodes.keys())]);
     for (const id of this.#nodes.keys()) if (!ids.has(id)) this.#nodes.delete(id);
     for (const id of ids) {
@@ -177,14 +198,15 @@ export class Nodes extends EventTarget {
 }
 
 /**
- * Returns a node's role, or the reason why it does not answer.
+ * Returns a node's role, or the reason why it does not answer. Other failures, such as a missing
+ * permission or the loss of the console's own node, say nothing about it.
  * @param {Node} node
  * @returns {string}
  */
 export function condition({ state, problem }) {
   if (!problem) return state?.role.replace("_", "-") ?? "connecting";
-  const known = ["stopped", "paused", "starting", "loading", "stopping"];
-  return known.includes(problem.code) ? problem.code : "unreachable";
+  const known = ["stopped", "paused", "starting", "loading", "stopping", "unreachable"];
+  return known.includes(problem.code) ? problem.code : "unknown";
 }
 
 /**

@@ -1,7 +1,7 @@
 // The Playground view of `raftkv dev`: injects faults, and explains what the nodes then report.
 
 import { call, callJson } from "./api.js";
-import { preview, unescape } from "./bytes.js";
+import { formatSize, preview } from "./bytes.js";
 import { allLinks, hasLink } from "./diagram/diagram.js";
 import { StatusLine, button, card, form, html, patch } from "./dom.js";
 import { Timeline, followEvents } from "./events.js";
@@ -11,7 +11,8 @@ import { localKey } from "./shards.js";
 import { Traffic } from "./diagram/traffic.js";
 
 /** @import { NodeEvent } from "./events.js" */
-/** @import { Node, Nodes } from "./nodes.js" */
+/** @import { Node, Nodes, State } from "./nodes.js" */
+/** @import { Command, Reply } from "./resp.js" */
 
 /** @type {Record<string, string>} What follows "Node A" when an action is done. */
 const ACTIONS = {
@@ -22,12 +23,13 @@ const ACTIONS = {
   isolate: "was isolated: clients still reach it, but its Raft messages are dropped.",
   reconnect: "was reconnected, and adopts the newest term from its peers.",
 };
-const STALE_WRITES =
-  "was sent three writes, which it appends to its log but cannot commit without a majority.";
+const STALE_WRITE =
+  "was sent a write, which it appends to its log but cannot commit without a majority.";
 const SNAPSHOT_HINT = "To see InstallSnapshot, kill a follower, compact, and restart it.";
 const LEADER_TIMEOUT_MS = 10_000;
-/** More than the 1 MiB of entries that a node keeps after a snapshot. */
-const FILLER = { entries: 5, bytes: 256 << 10, key: "playground:filler" };
+/** A node always keeps this many bytes of entries after a snapshot. */
+const TRAILING_BYTES = 1 << 20;
+const FILLER = { bytes: 256 << 10, totalBytesMax: 256 << 20, key: "playground:filler" };
 
 /**
  * Returns one sentence about a log line, or null if the line needs none.
@@ -50,7 +52,7 @@ function explain({ node, fields }, oldRole) {
   }
   if (role && leader !== "none") return `${node} follows ${leader} in term ${term}.`;
   if (message.startsWith("replaced uncommitted entries")) {
-    const range = `${fields.first} to ${fields.last}`;
+    const range = `from index ${fields.first} on`;
     return `${node} replaced its entries ${range} with the leader's: they were never committed.`;
   }
   if (message === "wrote snapshot") {
@@ -113,7 +115,7 @@ export function playgroundView(nodes, ids, ended) {
   const client = html(
     "section",
     { class: "card", "aria-label": "Client" },
-    clientForm(nodes, traffic, status),
+    clientForm(nodes, ids, traffic, status),
     status.element,
   );
   const messages = card("Messages, without heartbeats and reads", traffic.messages);
@@ -153,9 +155,9 @@ function nodeRow(nodes, node, story, status) {
   /** @type {(action: string) => Promise<void>} */
   const control = async (action) => {
     const time = Date.now();
-    const { stale_writes } = await callJson("/ui/api/control", { node: node.id, action });
+    const { stale_write } = await callJson("/ui/api/control", { node: node.id, action });
     story.add(time, "action", `Node ${node.id} ${ACTIONS[action]}`);
-    if (stale_writes) story.add(time, "action", `Node ${node.id} ${STALE_WRITES}`);
+    if (stale_write) story.add(time, "action", `Node ${node.id} ${STALE_WRITE}`);
     await nodes.poll(node);
   };
   const buttons = choices.map((choice) => button("", () => status.run(() => control(choice()))));
@@ -203,7 +205,7 @@ function linkRow(ids, traffic, toggle) {
  * Waits until a leader has noticed which nodes are down. Until then it keeps its log for them.
  * @param {Nodes} nodes
  * @param {string[][]} cut
- * @returns {Promise<void>}
+ * @returns {Promise<State>} the leader's state
  */
 async function waitForLeader(nodes, cut) {
   const isUp = (/** @type {string} */ id) =>
@@ -211,49 +213,90 @@ async function waitForLeader(nodes, cut) {
     nodes.live().some((node) => node.id === id && !node.state.isolated);
   for (const deadline = Date.now() + LEADER_TIMEOUT_MS; Date.now() < deadline;) {
     const view = nodes.bestView();
-    if (view?.role === "leader" && view.active_peers.every(isUp)) return;
+    if (view?.role === "leader" && view.active_peers.every(isUp)) return view;
     await new Promise((resolve) => setTimeout(resolve, 100));
   }
   throw new Error("There is no leader. Restart, resume or reconnect a majority of the nodes.");
 }
 
 /**
+ * Writes until the leader can drop the entries that a stopped node lacks, and takes a snapshot.
  * @param {Nodes} nodes
+ * @param {Traffic} traffic
+ * @param {StatusLine} status
+ * @returns {Promise<string>}
+ */
+async function compact(nodes, traffic, status) {
+  status.show("Waiting for the leader…");
+  const { used_memory } = await waitForLeader(nodes, traffic.cut);
+  // The leader keeps those entries until they exceed its snapshot, which is smaller than the data.
+  const needed = TRAILING_BYTES + 1.25 * used_memory;
+  if (needed > FILLER.totalBytesMax) {
+    const limit = formatSize(FILLER.totalBytesMax);
+    throw new Error(`Not compacted: with this much data, that takes more than ${limit} of writes.`);
+  }
+  const [filler, entries] = [localKey(FILLER.key), Math.floor(needed / FILLER.bytes) + 1];
+  status.show(`Writing ${formatSize(entries * FILLER.bytes)}, then taking a snapshot…`);
+  for (let entry = 0; entry < entries; entry++) {
+    await call(0, ["SET", filler, new Uint8Array(FILLER.bytes).fill(entry), "EX", 10]);
+  }
+  await call(0, ["DEL", filler]);
+  await call(0, ["SAVE"]);
+  return "The leader has compacted its log, so a node that is down now will need its snapshot.";
+}
+
+/**
+ * @param {Nodes} nodes
+ * @param {string[]} ids
+ * @returns {string} the leader of the newest term, or else a running node that is not isolated
+ */
+function defaultNode(nodes, ids) {
+  const isDown = (/** @type {Node} */ node) => ["stopped", "paused"].includes(condition(node));
+  const running = nodes.all().filter((node) => ids.includes(node.id) && !isDown(node));
+  const connected = running.filter((node) => !node.state?.isolated);
+  const view = nodes.bestView();
+  const node = connected.find((it) => it.state === view) ?? connected[0] ?? running[0];
+  if (!node) throw new Error("Nothing was sent, because no node is running.");
+  return node.id;
+}
+
+/**
+ * @param {Nodes} nodes
+ * @param {string[]} ids
  * @param {Traffic} traffic
  * @param {StatusLine} status
  * @returns {HTMLElement}
  */
-function clientForm(nodes, traffic, status) {
-  const filler = localKey(FILLER.key);
+function clientForm(nodes, ids, traffic, status) {
   const key = html("input", { value: localKey("greeting"), required: true, spellcheck: "false" });
   const value = html("input", { value: "hello", spellcheck: "false" });
-  const write = async () => {
-    status.show("Writing…");
-    await call(0, ["SET", unescape(key.value), unescape(value.value)]);
-    return "OK: a majority has the write on disk.";
-  };
-  const read = async () => {
-    status.show("Reading…");
-    const { type, bytes } = await call(0, ["GET", unescape(key.value)]);
-    return type === "_" ? "The key does not exist." : `The value is "${preview(bytes, 200)}".`;
-  };
-  const compact = async () => {
-    status.show("Writing 1.25 MiB, then taking a snapshot…");
-    await waitForLeader(nodes, traffic.cut);
-    for (let entry = 0; entry < FILLER.entries; entry++) {
-      await call(0, ["SET", filler, new Uint8Array(FILLER.bytes).fill(entry), "EX", 10]);
-    }
-    await call(0, ["DEL", filler]);
-    await call(0, ["SAVE"]);
-    return "The leader has compacted its log, so a node that is down now will need its snapshot.";
-  };
+  const options = ids.map((id) => html("option", {}, id));
+  const choice = html("select", {}, html("option", { value: "" }, "leader"), ...options);
+  /** @type {(command: Command, report: (reply: Reply) => string) => Promise<void>} */
+  const send = (command, report) =>
+    status.run(async () => {
+      const node = choice.value || defaultNode(nodes, ids);
+      status.show(`Sending ${command[0]} to node ${node}…`);
+      const reply = await call(0, command, { node }).catch((error) => {
+        error.message = `Sent to node ${node}. ${error.message}`;
+        throw error;
+      });
+      return `Sent to node ${node}. ${report(reply)}`;
+    });
+  const write = () =>
+    send(["SET", key.value, value.value], () => "OK: a majority has the write on disk.");
+  const read = () =>
+    send(["GET", key.value], ({ type, bytes }) =>
+      type === "_" ? "The key does not exist." : `The value is "${preview(bytes, 200)}".`,
+    );
   return form(
-    () => status.run(write),
+    write,
     { class: "row client-form" },
     html("label", { class: "inline" }, "Key", key),
     html("label", { class: "inline" }, "Value", value),
+    html("label", { class: "inline" }, "Send to", choice),
     html("button", { class: "primary" }, "Write"),
-    button("Read", () => status.run(read)),
-    button("Compact the leader's log", () => status.run(compact)),
+    button("Read", read),
+    button("Compact the leader's log", () => status.run(() => compact(nodes, traffic, status))),
   );
 }

@@ -1,6 +1,6 @@
 // The Raft view: the tails of the nodes' logs, side by side.
 
-import { encode, escape, formatSize } from "./bytes.js";
+import { encode, escape, formatSize, withHexEscapes } from "./bytes.js";
 import { card, html, patch } from "./dom.js";
 import { condition } from "./nodes.js";
 
@@ -122,7 +122,7 @@ function cell(state, index, leader) {
   const conflicts = leader && (theirs ? theirs.term !== entry.term : index > leader.last_index);
   const isStale = isUncommitted && conflicts && entry.term < leader.cluster.term;
   const kind = isStale ? "uncommitted stale" : isUncommitted ? "uncommitted" : "";
-  const key = entry.key === undefined ? "" : ` ${escape(encode(entry.key))}`;
+  const key = entry.key === undefined ? "" : ` ${withHexEscapes(escape(encode(entry.key)))}`;
   const text = `${entry.command}${key}${entry.more ? " +more" : ""}`;
   const title = [`term ${entry.term}`, formatSize(entry.bytes), kind].filter(Boolean).join(", ");
   return html(

@@ -23,7 +23,10 @@ const BACKUP_AGE_MAX_S = 26 * 3600;
 const CERTIFICATE_NOTICE_S = 14 * 86_400;
 const UNKNOWN = { value: "Unknown", detail: "No node reports it" };
 
-/** @type {Array<[string, (samples: Sample[]) => Reading, RegExp]>} With the related alarms. */
+/**
+ * Each gauge, with the codes of its alarms.
+ * @type {Array<[string, (samples: Sample[], alarms: string[]) => Reading, RegExp]>}
+ */
 const GAUGES = [
   ["Memory", memory, /memory/],
   ["Disk", disk, /^disk_full/],
@@ -39,12 +42,11 @@ const GAUGES = [
 export function gauges(nodes) {
   const samples = nodes.live().map(({ id, state }) => ({ id, ...state, ...state.resources }));
   return GAUGES.map(([name, read, related]) => {
+    const alarms = nodes.alarmCodes().filter((code) => related.test(code));
     /** @type {Reading} */
-    const reading = samples.some((it) => it.resources) ? read(samples) : UNKNOWN;
+    const reading = samples.some((it) => it.resources) ? read(samples, alarms) : UNKNOWN;
     // An alarm has its own advice.
-    if (nodes.alarmCodes().some((code) => related.test(code))) {
-      return { ...reading, name, tone: "error", advice: false };
-    }
+    if (alarms.length > 0) return { ...reading, name, tone: "error", advice: false };
     return { ...reading, name, tone: reading.advice ? "warn" : "" };
   });
 }
@@ -115,9 +117,13 @@ function disk(samples) {
   };
 }
 
-/** @type {(samples: Sample[]) => Reading} */
-function backup(samples) {
+/** @type {(samples: Sample[], alarms: string[]) => Reading} */
+function backup(samples, alarms) {
   const [node] = ranked(samples, (it) => it.backup_age_s);
+  if (alarms.length > 0) {
+    const value = node ? `${formatDuration(node.value)} ago` : "None known";
+    return { value, detail: "Scheduled backups fail, or lack space" };
+  }
   if (!node && samples.some((it) => it.cluster.members.length > samples.length)) return UNKNOWN;
   if (!node) return { value: "None known", detail: "Set --backup-dir to schedule backups" };
   const age = formatDuration(node.value);
@@ -128,13 +134,19 @@ function backup(samples) {
   };
 }
 
-/** @type {(samples: Sample[]) => Reading} */
-function archive(samples) {
+/** @type {(samples: Sample[], alarms: string[]) => Reading} */
+function archive(samples, alarms) {
+  if (alarms.includes("archive_gap")) {
+    return { value: "Incomplete", detail: "Some writes are missing from the archive" };
+  }
   // A node without a leader does not know the latest writes.
   const led = samples.filter((it) => it.cluster.leader);
   if (led.length === 0) return UNKNOWN;
   const all = ranked(led, (it) => it.archive_lag_ms);
   const node = all.find((it) => it.role === "leader") ?? all.at(-1);
+  if (alarms.length > 0 && !node?.value) {
+    return { value: "Failing", detail: "New writes may not be archived" };
+  }
   if (!node) return { value: "Off", detail: "Set --archive for point-in-time recovery" };
   if (node.value === 0) return { value: "Up to date", detail: "Every write is archived" };
   const lag = formatDuration(Math.ceil(node.value / 1000));

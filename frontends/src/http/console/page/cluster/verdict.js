@@ -33,7 +33,7 @@ function withoutAnswer(nodes) {
     return { tone: "error", title: "State unknown.", text: nodes.verdictProblem };
   }
   if (codes.includes(undefined)) return { tone: "muted", title: "Connecting…", text: "" };
-  if (codes.every((code) => code === "stopped" || code === "paused")) {
+  if (nodes.areAllDown()) {
     const text = "No node is running. Restart or resume a majority in the playground.";
     return { tone: "error", title: "Not serving.", text };
   }

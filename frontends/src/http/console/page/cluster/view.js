@@ -5,6 +5,7 @@ import { card, html, patch, table } from "../dom.js";
 import { explainPeerError } from "../errors.js";
 import { Timeline, followEvents } from "../events.js";
 import { condition, knowsData } from "../nodes.js";
+import { consoleUrl } from "../shards.js";
 import { Chart } from "./chart.js";
 import { gauges } from "./resources.js";
 import { verdict } from "./verdict.js";
@@ -36,7 +37,7 @@ export function clusterView(nodes, ended) {
   const update = () => {
     const [judged, current] = [nodes.judgement?.cluster.members ?? [], verdict(nodes)];
     const { tone } = current;
-    patch(headline, verdictLine(current));
+    patch(headline, verdictLine(current, nodes));
     patch(resources, ...gauges(nodes).map(gaugeCard));
     const rows = nodes.all().map((node) => memberRow(node, judged));
     const site = judged.some((member) => member.site) ? ["Site"] : [];
@@ -83,17 +84,24 @@ export function outageBanner(nodes) {
   const banner = html("div", { class: "outage", role: "status", "aria-label": "Outage" });
   nodes.addEventListener("change", () => {
     const current = verdict(nodes);
-    patch(banner, current.tone === "error" && verdictLine(current));
+    patch(banner, current.tone === "error" && verdictLine(current, nodes));
   });
   return banner;
 }
 
 /**
  * @param {Verdict} verdict
+ * @param {Nodes} nodes
  * @returns {HTMLElement}
  */
-function verdictLine({ tone, title, text }) {
-  return html("p", { class: `verdict ${tone}` }, html("b", {}, title), " ", text);
+function verdictLine({ tone, title, text }, nodes) {
+  const isUnknown = !nodes.judgement && nodes.all().some((node) => node.problem);
+  const links = (isUnknown ? nodes.others() : []).flatMap((member) => {
+    const href = consoleUrl(member);
+    return href ? [" ", html("a", { href, "aria-label": `Node ${member.id}` }, member.id)] : [];
+  });
+  const others = links.length > 0 ? [" Other nodes:", ...links] : [];
+  return html("p", { class: `verdict ${tone}` }, html("b", {}, title), " ", text, ...others);
 }
 
 /**
@@ -178,7 +186,7 @@ function memberRow(node, members) {
   const state = node.problem ? null : node.state;
   const health = member?.health.replace("_", " ") ?? "unknown";
   // A member that the others reach may be slow to describe itself, or too old to do so.
-  const isSilent = condition(node) === "unreachable" && health === "healthy";
+  const isSilent = ["unreachable", UNKNOWN].includes(condition(node)) && health === "healthy";
   const role = isSilent || (state && member?.role === "learner") ? member?.role : condition(node);
   const tone = { healthy: "good", "catching up": "warn", unknown: "muted" }[health] ?? "error";
   const reason = member?.not_ready?.code.replaceAll("_", " ");

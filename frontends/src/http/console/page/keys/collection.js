@@ -1,12 +1,13 @@
 // Shows the elements of a collection, and the forms that find, add, edit and remove one.
 
 import { call } from "../api.js";
-import { formatSize, preview, previewName } from "../bytes.js";
+import { formatSize, preview, previewName, unescapeName } from "../bytes.js";
 import { button, form, html, plural, rovingFocus, table } from "../dom.js";
 import { hasCode } from "../errors.js";
+import { mayDiscard } from "../fields.js";
 import { text } from "../resp.js";
 import { applyChange, onKey } from "./edit.js";
-import { EDITABLE_BYTES_MAX, bytesEditor, lineEditor } from "./editors.js";
+import { EDITABLE_BYTES_MAX, VERBATIM, bytesEditor } from "./editors.js";
 import { pager } from "./pager.js";
 import { COLLECTIONS, TYPES } from "./types.js";
 
@@ -59,13 +60,11 @@ export class CollectionValue {
   /** @returns {Promise<HTMLElement[]>} */
   async load() {
     const { noun, headings, nameColumn } = this.#commands;
-    const name = lineEditor("Find");
-    name.element.className = "inline grow";
-    name.input.placeholder = `${headings[nameColumn]}, exactly`;
+    const name = html("input", { ...VERBATIM, placeholder: `${headings[nameColumn]}, exactly` });
     const tools = form(
-      () => this.#context.act(() => this.#show(name.read())),
+      () => this.#context.act(() => this.#show(unescapeName(name.value))),
       { class: "row" },
-      name.element,
+      html("label", { class: "inline grow" }, "Find", name),
       html("button", {}, "Go"),
       button(`Add ${noun}`, () => this.#add()),
     );
@@ -131,6 +130,7 @@ export class CollectionValue {
       control("Remove", () => this.#remove(row, name)),
     ];
     const texts = this.#type === "stream" ? entryCells(row) : row.map(cell);
+    texts[nameColumn] = previewName(row[nameColumn], CELL_BYTES_MAX);
     // The second column has the long values, which must not squeeze the names, IDs and scores.
     const cells = texts.map((text, column) =>
       column === 1 || texts.length === 1 ? text : html("div", { class: "short" }, text),
@@ -176,7 +176,7 @@ export class CollectionValue {
     const change = this.#commands.remove(row);
     if (change.checks.length === 0) await this.#run(...change.writes[0]);
     else await this.#apply(change, `Not removed: ${name} has changed. Reload the key first.`);
-    return this.#written("Removed.");
+    return this.#context.written("Removed.", () => this.#refresh());
   }
 
   /**
@@ -190,20 +190,15 @@ export class CollectionValue {
     if (!(await applyChange(this.#context, change))) throw new Error(refusal);
   }
 
-  /**
-   * @param {string} message
-   * @returns {Promise<string>}
-   */
-  #written(message) {
-    return this.#context.written(message, async () => {
-      const controls = () => [...this.#pages.querySelectorAll("button")];
-      const focused = controls().findIndex((control) => control === document.activeElement);
-      const [length] = await Promise.all([this.#count(), this.#reloadPage?.()]);
-      if (document.activeElement === document.body) controls()[focused]?.focus();
-      if (length > 0) return;
-      this.#context.listChanged();
-      await this.#context.reload();
-    });
+  /** @returns {Promise<void>} */
+  async #refresh() {
+    const controls = () => [...this.#pages.querySelectorAll("button")];
+    const focused = controls().findIndex((control) => control === document.activeElement);
+    const [length] = await Promise.all([this.#count(), this.#reloadPage?.()]);
+    if (document.activeElement === document.body) controls()[focused]?.focus();
+    if (length > 0) return;
+    this.#context.listChanged();
+    await this.#context.reload();
   }
 
   /**
@@ -213,6 +208,7 @@ export class CollectionValue {
    * @returns {void}
    */
   #openForm(title, editors, save) {
+    if (!mayDiscard(this.#form)) return;
     const opener = document.activeElement;
     const close = () => {
       if (!content.isConnected) return;
@@ -223,7 +219,7 @@ export class CollectionValue {
     const submit = async () => {
       const message = await save(editors.map((editor) => editor.read()));
       close();
-      return this.#written(message);
+      return this.#context.saved(message, () => this.#refresh());
     };
     const buttons = [html("button", { class: "primary" }, "Save"), button("Cancel", close)];
     const content = form(
@@ -233,7 +229,9 @@ export class CollectionValue {
       ...editors.map((editor) => editor.element),
       html("div", { class: "row" }, ...buttons),
     );
-    content.addEventListener("keydown", (event) => event.key === "Escape" && close());
+    content.addEventListener("keydown", (event) => {
+      if (event.key === "Escape" && mayDiscard(content)) close();
+    });
     this.#form.replaceChildren(content);
     this.#form.hidden = false;
     /** @type {HTMLElement} */ (content.elements[0]).focus();

@@ -2,6 +2,7 @@
 
 import { call } from "../api.js";
 import { StatusLine, card, form, html } from "../dom.js";
+import { mayDiscard } from "../fields.js";
 import { applyChange } from "./edit.js";
 import { bytesEditor, jsonEditor, lineEditor } from "./editors.js";
 import { COLLECTIONS, JSON_TYPE, TYPES } from "./types.js";
@@ -18,7 +19,10 @@ export function newKeyPanel(db, created) {
   const type = html("select", {}, ...options);
   let editors = [bytesEditor("Value")];
   const fields = html("div", { class: "stack" }, editors[0].element);
+  let chosen = type.value;
   type.addEventListener("change", () => {
+    if (!mayDiscard(fields)) return void (type.value = chosen);
+    chosen = type.value;
     const whole = type.value === JSON_TYPE ? jsonEditor("{}") : bytesEditor("Value");
     editors = COLLECTIONS[type.value]?.fields() ?? [whole];
     fields.replaceChildren(...editors.map((editor) => editor.element));

@@ -4,6 +4,7 @@ import { call } from "../api.js";
 import { formatSize } from "../bytes.js";
 import { button, form, html } from "../dom.js";
 import { hasCode } from "../errors.js";
+import { mayDiscard } from "../fields.js";
 import { text } from "../resp.js";
 import { applyChange, onKey } from "./edit.js";
 import { EDITABLE_BYTES_MAX, jsonEditor } from "./editors.js";
@@ -42,7 +43,7 @@ export async function documentValue(context) {
   };
   await show("$");
   const chooser = form(
-    () => context.act(() => show(input.value)),
+    () => mayDiscard(body) && context.act(() => show(input.value)),
     { class: "row" },
     html("label", { class: "inline grow" }, "Path", input),
     html("button", {}, "Open"),
@@ -57,7 +58,7 @@ export async function documentValue(context) {
  * @returns {Promise<HTMLElement[]>}
  */
 async function part(context, path, reload) {
-  const { db, key, act, written } = context;
+  const { db, key, act, saved } = context;
   const read = ["JSON.GET", ...LAYOUT, path];
   const reply = await call(db, onKey(key, read)).catch((error) => {
     if (!hasCode(error, "too_large")) throw error;
@@ -75,7 +76,7 @@ async function part(context, path, reload) {
   const save = async () => {
     const writes = [["JSON.SET", path, editor.read()]];
     if (await applyChange(context, { checks: [[read, reply.bytes]], writes })) {
-      return written("Saved.", reload);
+      return saved("Saved.", reload);
     }
     throw new Error("Not saved: the document has changed. Reload it first.");
   };

@@ -1,7 +1,8 @@
 // Form fields for bytes and JSON. A field that the user does not change returns the same value.
 
-import { encode, escape, plainText, unescape } from "../bytes.js";
+import { encode, escape, plainText, unescape, unescapeName, withHexEscapes } from "../bytes.js";
 import { html } from "../dom.js";
+import { markUnsaved } from "../fields.js";
 import { compact, indent, syntaxError } from "./json.js";
 
 /** @typedef {{element: HTMLElement, read: () => Uint8Array}} Editor */
@@ -9,7 +10,7 @@ import { compact, indent, syntaxError } from "./json.js";
 /** A text area is slow with megabytes. */
 export const EDITABLE_BYTES_MAX = 256 << 10;
 const ESCAPES_HINT = "Escapes: \\xHH, \\n, \\r, \\t and \\\\";
-const VERBATIM = { spellcheck: "false", autocapitalize: "off", autocomplete: "off" };
+export const VERBATIM = { spellcheck: "false", autocapitalize: "off", autocomplete: "off" };
 
 /**
  * @param {string} text
@@ -20,14 +21,25 @@ function rowsFor(text) {
 }
 
 /**
- * Edits bytes as one line with escapes.
+ * Edits one line of text, which is taken as typed. If it contains \xHH, the user can choose to have
+ * that read as a byte.
  * @param {string} label
  * @param {Uint8Array} bytes
  * @returns {Editor & {input: HTMLInputElement}}
  */
 export function lineEditor(label, bytes = new Uint8Array()) {
-  const input = html("input", { ...VERBATIM, title: ESCAPES_HINT, value: escape(bytes) });
-  return { element: html("label", {}, label, input), input, read: () => unescape(input.value) };
+  const input = html("input", { ...VERBATIM, value: withHexEscapes(escape(bytes)) });
+  const hasEscape = () => /\\x[0-9a-fA-F]{2}/.test(input.value);
+  const escapes = html("input", { type: "checkbox", checked: hasEscape() });
+  const choice = html("label", { class: "inline" }, escapes, "Read \\xHH as a byte");
+  const update = () => {
+    choice.hidden = !hasEscape();
+    markUnsaved(input, input.value !== input.defaultValue);
+  };
+  input.addEventListener("input", update);
+  update();
+  const element = html("div", { class: "stack" }, html("label", {}, label, input), choice);
+  return { element, input, read: () => (escapes.checked ? unescapeName : encode)(input.value) };
 }
 
 /**
@@ -65,6 +77,8 @@ export function bytesEditor(label, bytes = new Uint8Array()) {
     show(choice.value);
   });
   show("json");
+  const stored = bytes;
+  area.addEventListener("input", () => markUnsaved(area, area.value !== shown || bytes !== stored));
   const view = html("label", { class: "inline" }, "Show as", choice);
   return { element: html("div", { class: "stack" }, html("label", {}, label, area), view), read };
 }
@@ -76,6 +90,7 @@ export function bytesEditor(label, bytes = new Uint8Array()) {
 export function jsonEditor(text) {
   const area = html("textarea", { ...VERBATIM, rows: rowsFor(text) });
   area.value = text;
+  area.addEventListener("input", () => markUnsaved(area, area.value !== text));
   return {
     element: html("label", {}, "Document", area),
     read: () => encode(compact(area.value)),

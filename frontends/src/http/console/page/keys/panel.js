@@ -2,7 +2,8 @@
 
 import { call, expectSuccess, pipeline } from "../api.js";
 import { previewName } from "../bytes.js";
-import { StatusLine, button, card, form, html } from "../dom.js";
+import { StatusLine, button, card, html } from "../dom.js";
+import { mayDiscard } from "../fields.js";
 import { text } from "../resp.js";
 import { CollectionValue } from "./collection.js";
 import { documentValue } from "./document.js";
@@ -10,9 +11,9 @@ import { ownerNote } from "./elsewhere.js";
 import { streamGroups } from "./groups.js";
 import { keyLink } from "./link.js";
 import { stringValue } from "./string.js";
+import { TtlForm } from "./ttl.js";
 import { COLLECTIONS, JSON_TYPE } from "./types.js";
 
-/** @import { Command, Reply } from "../resp.js" */
 /**
  * @typedef {{db: number, key: Uint8Array, listChanged: () => void}} Target
  * @typedef {object} Actions
@@ -20,6 +21,8 @@ import { COLLECTIONS, JSON_TYPE } from "./types.js";
  * @property {() => Promise<void>} reload
  * @property {(message: string, refresh?: () => Promise<void>) => Promise<string>} written shows the
  *   value after a write. It never throws, because the write has succeeded.
+ * @property {Actions["written"]} saved as `written`, but first stores a TTL that the user has
+ *   typed. It throws if that fails.
  * @typedef {Target & Actions} Context
  */
 
@@ -40,7 +43,9 @@ export function keyPanel(target, message) {
   const name = html("a", link, previewName(key, NAME_BYTES_MAX));
   const version = html("span", { class: "muted", title: VERSION_HINT });
   /** @type {Context} */
-  const context = { ...target, act: (action) => status.runAlone(action), reload, written };
+  const context = { ...target, act: (action) => status.runAlone(action), reload, written, saved };
+  /** @type {TtlForm | undefined} */
+  let ttlForm;
   const remove = button("Delete", () => context.act(() => deleteKey(context)), { class: "danger" });
 
   /**
@@ -62,8 +67,10 @@ export function keyPanel(target, message) {
     if (owner) return body.replaceChildren(owner);
     const type = text(expectSuccess(kind));
     remove.hidden = type === "none";
-    if (remove.hidden) body.replaceChildren(html("p", {}, "The key does not exist."));
-    else body.replaceChildren(...(await value(context, type)), ttlForm(context, ttl));
+    if (remove.hidden) return body.replaceChildren(html("p", {}, "The key does not exist."));
+    const elements = await value(context, type);
+    ttlForm = new TtlForm(context, ttl);
+    body.replaceChildren(...elements, ttlForm.element);
   }
 
   /** @type {Actions["written"]} */
@@ -74,8 +81,17 @@ export function keyPanel(target, message) {
     return message + (note ?? "");
   }
 
+  /** @type {Actions["saved"]} */
+  async function saved(message, refresh) {
+    const note = await ttlForm?.save().catch(async (error) => {
+      error.message = `${await written(message, refresh)} Setting the TTL: ${error.message}`;
+      throw error;
+    });
+    return written(note ? `${message} ${note}` : message, refresh);
+  }
+
   void context.act(message ? () => written(message) : reload);
-  const tools = [version, button("Reload", () => context.act(reload)), remove];
+  const tools = [version, button("Reload", () => mayDiscard(body) && context.act(reload)), remove];
   const head = html("div", { class: "row title" }, html("p", { class: "grow" }, name), ...tools);
   return card(`Key in database ${db}`, head, body, status.element);
 }
@@ -102,36 +118,4 @@ async function deleteKey({ db, key, written, listChanged }) {
   await call(db, ["DEL", key]);
   listChanged();
   return written("Deleted.");
-}
-
-/**
- * @param {Context} context
- * @param {Reply} ttl the reply to PTTL
- * @returns {HTMLElement}
- */
-function ttlForm({ db, key, act }, ttl) {
-  const seconds = html("input", { type: "number", min: 1, step: 1, required: true });
-  /** @type {(reply: Reply) => void} */
-  const show = (reply) => {
-    const ms = Number(text(reply));
-    seconds.placeholder = reply.type === "-" ? "unknown" : "no expiry";
-    seconds.value = ms >= 0 ? String(Math.ceil(ms / 1000)) : "";
-  };
-  show(ttl);
-  // The value is not reloaded, which would discard an unsaved edit.
-  /** @type {(command: Command, done: string) => Promise<void>} */
-  const change = (command, done) =>
-    act(async () => {
-      const [reply, now] = await pipeline(db, [command, ["PTTL", key]]);
-      show(now);
-      if (text(expectSuccess(reply)) === "1") return done;
-      return text(now) === "-2" ? "The key does not exist any more." : "The key has no TTL.";
-    });
-  return form(
-    () => change(["EXPIRE", key, seconds.valueAsNumber], "TTL set."),
-    { class: "row ttl" },
-    html("label", {}, "TTL in seconds", seconds),
-    html("button", {}, "Set TTL"),
-    button("Remove TTL", () => change(["PERSIST", key], "TTL removed.")),
-  );
 }

@@ -16,7 +16,7 @@ const STRING_BYTES_MAX = 257 << 20;
  * @returns {Promise<HTMLElement[]>}
  */
 export async function stringValue(context) {
-  const { db, key, act, written } = context;
+  const { db, key, act, saved } = context;
   const [length, start] = await pipeline(db, [
     ["STRLEN", key],
     ["GETRANGE", key, 0, EDITABLE_BYTES_MAX],
@@ -37,7 +37,7 @@ export async function stringValue(context) {
     }
     const reply = await call(db, ["SET", key, bytes, ...condition, "KEEPTTL"]);
     if (reply.type === "_") throw new Error("Not saved: the key has changed. Reload it first.");
-    return written("Saved.");
+    return saved("Saved.");
   };
   const summary = html("p", { class: "muted" }, `string, ${formatSize(size)}`);
   const actions = html("div", { class: "row" }, ...fileButtons(context, save));
@@ -75,7 +75,7 @@ async function stringParts(context, size) {
  */
 function fileButtons({ db, key, act }, save) {
   const download = async () => {
-    const reply = await call(db, ["GET", key], STRING_BYTES_MAX);
+    const reply = await call(db, ["GET", key], { bytesMax: STRING_BYTES_MAX });
     if (reply.type === "_") throw new Error("The key does not exist any more.");
     const file = new Blob([reply.bytes.slice()], { type: "application/octet-stream" });
     const href = URL.createObjectURL(file);

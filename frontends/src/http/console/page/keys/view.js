@@ -1,7 +1,8 @@
 // The Keys view: a search and its prefix tree, beside the selected key.
 
-import { encode, escapeAll, unescape } from "../bytes.js";
+import { encode, escapeAll, unescapeName } from "../bytes.js";
 import { StatusLine, button, card, describe, form, html } from "../dom.js";
+import { hasUnsaved, mayDiscard } from "../fields.js";
 import { sharding } from "../shards.js";
 import { newKeyPanel } from "./create.js";
 import { searchElsewhere } from "./elsewhere.js";
@@ -23,16 +24,17 @@ const SEPARATORS = {
 };
 
 /** @type {(query: string) => Uint8Array} */
-const literal = (query) => unescape(query, /[*?[\]^-]/);
+const literal = (query) => unescapeName(query.replace(/\\([*?[\]^-])/g, "$1"));
 
 /**
- * A query is a prefix, or a glob pattern if it has a `*` or `?`. Escapes stand for literal bytes.
+ * A query is a prefix, or a glob pattern if it has a `*` or `?`. A backslash escapes only
+ * \xHH and the special characters of a pattern.
  * @param {string} query
  * @returns {Pick<Search, "prefix" | "pattern">}
  */
 function parseQuery(query) {
   /** @type {string[]} */
-  const tokens = query.match(/\\x[0-9a-fA-F]{2}|\\?./gsu) ?? [];
+  const tokens = query.match(/\\x[0-9a-fA-F]{2}|\\[*?[\]^-]|./gsu) ?? [];
   const isPattern = tokens.includes("*") || tokens.includes("?");
   const literals = isPattern ? tokens.findIndex((token) => "*?[".includes(token)) : tokens.length;
   const prefix = literal(tokens.slice(0, literals).join(""));
@@ -76,6 +78,8 @@ export class KeysView {
   #tree;
   /** @type {Set<string>} */
   #opened = new Set();
+  /** @type {{db: number, key: Uint8Array} | null} The key in the panel. */
+  #shown = null;
 
   constructor() {
     const search = form(
@@ -107,15 +111,19 @@ export class KeysView {
   refresh() {
     this.#database.value = String(linkedKey()?.db ?? this.#database.value);
     void this.#search();
-    this.follow();
+    const [linked, shown] = [linkedKey(), this.#shown];
+    const isSame =
+      shown && (!linked || keyLink(linked.db, linked.key) === keyLink(shown.db, shown.key));
+    // The key may have changed while another view was open.
+    if (isSame && !hasUnsaved(this.#detail)) this.#open(shown);
+    if (!isSame || !linked) this.follow();
   }
 
   /**
    * Opens the key or the search in the page's address.
-   * @param {string} [message]
    * @returns {void}
    */
-  follow(message) {
+  follow() {
     const [target, search] = [linkedKey(), linkParameters().get("search")];
     if (search !== null) {
       // Later searches do not change the address, so it must not keep this one.
@@ -124,7 +132,24 @@ export class KeysView {
       void this.#search();
     }
     if (!target) return;
-    if (this.#database.value !== String(target.db)) return this.refresh();
+    if (!mayDiscard(this.#detail)) {
+      const address = this.#shown ? keyLink(this.#shown.db, this.#shown.key) : "#keys";
+      return history.replaceState(null, "", address);
+    }
+    if (this.#database.value !== String(target.db)) {
+      this.#database.value = String(target.db);
+      void this.#search();
+    }
+    this.#open(target);
+  }
+
+  /**
+   * @param {{db: number, key: Uint8Array}} target
+   * @param {string} [message]
+   * @returns {void}
+   */
+  #open(target, message) {
+    this.#shown = target;
     this.#tree?.select(target);
     this.#show(keyPanel({ ...target, listChanged: () => this.#search() }, message));
   }
@@ -141,14 +166,17 @@ export class KeysView {
 
   /** @returns {void} */
   #create() {
+    if (!mayDiscard(this.#detail)) return;
     const db = Number(this.#database.value);
     const panel = newKeyPanel(db, (key) => {
       if (panel.isConnected) {
         history.pushState(null, "", keyLink(db, key));
-        this.follow("Created.");
+        this.#database.value = String(db);
+        this.#open({ db, key }, "Created.");
       }
       void this.#search();
     });
+    this.#shown = null;
     this.#tree?.select(null);
     this.#show(panel);
     panel.querySelector("input")?.focus();
@@ -167,7 +195,7 @@ export class KeysView {
       this.#opened,
     );
     this.#tree = tree;
-    tree.select(linkedKey());
+    tree.select(this.#shown);
     this.#status.show("Searching…");
     const [failure, elsewhere] = await Promise.all([
       tree.load().catch(describe),

@@ -3,8 +3,8 @@
 
 import { pipeline } from "../api.js";
 import { concat, encode, escape, plainText, preview, unescape } from "../bytes.js";
-import { card, describe, form, html } from "../dom.js";
-import { clusterError, hasCode } from "../errors.js";
+import { button, card, describe, form, html } from "../dom.js";
+import { CHECK, clusterError, hasCode } from "../errors.js";
 import { text } from "../resp.js";
 import { sharding } from "../shards.js";
 import { Docs } from "./docs.js";
@@ -14,10 +14,26 @@ import { CommandLine } from "./line.js";
 
 const STRING_BYTES_MAX = 16 << 10;
 const LINES_MAX = 1000;
-const CHARS_MAX = 100_000;
+const CHARS_MAX = 500_000;
 const REPLIES_MAX = 100;
 /** Their effect would end with the connection, while their reply suggests otherwise. */
 const CONNECTION_COMMANDS = /^(auth|hello|reset|quit|watch|monitor|[ps]?subscribe)$/;
+/** By command, or by command and subcommand. */
+const QUESTIONS = new Map([
+  ["acl deluser", "Delete these users, and disconnect their clients?"],
+  ["acl load", "Replace all users with those in the ACL file?"],
+  ["acl setuser", "Change this user's access, for all its clients?"],
+  ["client kill", "Disconnect these clients?"],
+  ["client pause", "Pause the commands of other clients?"],
+  ["cluster failover", "Transfer leadership to another node?"],
+  ["config set", "Change this setting, for all clients?"],
+  ["failover", "Transfer leadership to another node?"],
+  ["flushall", "Delete every key in all databases?"],
+  ["function delete", "Delete this function library?"],
+  ["script flush", "Delete all cached scripts?"],
+  ["shutdown", "Shut down the node that runs this prompt's commands?"],
+  ["swapdb", "Swap all keys of these two databases, for all clients?"],
+]);
 /** A word: unquoted text, which may end with text in double or single quotes. */
 const WORD = /([^ \t"']*)(?:"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*)')?(?:[ \t]+|$)/suy;
 const QUOTING_HINT = `a closing quote must end its word. Write JSON as '{"a":1}'`;
@@ -62,15 +78,26 @@ function* lines(reply) {
 }
 
 /**
+ * A report such as INFO or CLIENT LIST is easier to read with real line breaks.
+ * @param {Reply} reply
+ * @returns {string[] | null} its first lines, or null if the reply is no report
+ */
+function reportLines(reply) {
+  if (reply.type !== "$" || reply.bytes.at(-1) !== 0x0a) return null;
+  const report = text(reply).replace(/\r?\n$/, "");
+  const first = report.split(/\r?\n/, LINES_MAX + 1);
+  const isPlain = (/** @type {string} */ line) =>
+    line.length <= STRING_BYTES_MAX && !/[\p{C}\ufffd]/u.test(line);
+  return first.every(isPlain) ? first : null;
+}
+
+/**
  * @param {Reply} reply
  * @returns {string}
  */
 function format(reply) {
-  // A report such as INFO is easier to read with real line breaks.
-  const isShortString = reply.type === "$" && reply.bytes.length <= STRING_BYTES_MAX;
-  if (isShortString && /^[ -~\r\n]*\n$/.test(text(reply))) return text(reply).replaceAll("\r", "");
   let [output, count] = ["", 0];
-  for (const line of lines(reply)) {
+  for (const line of reportLines(reply) ?? lines(reply)) {
     if (count++ === LINES_MAX || output.length > CHARS_MAX) return `${output}… (truncated)`;
     output += `${line}\n`;
   }
@@ -80,17 +107,18 @@ function format(reply) {
 /**
  * @param {Uint8Array[]} words
  * @param {number} db
- * @returns {string | null} the question to ask before a command that deletes in bulk
+ * @returns {string | undefined} the question to ask before a command that affects many keys or
+ *   other clients
  */
-function flushQuestion(words, db) {
+function questionFor(words, db) {
   const [name, ...args] = words.map((word) => escape(word).toLowerCase());
-  if (name === "flushall") return "Delete every key in all databases?";
   if (name === "flushdb") return `Delete every key in database ${db}?`;
   if (name === "function" && args.includes("flush")) return "Delete all function libraries?";
-  if (name === "script" && args[0] === "flush") return "Delete all cached scripts?";
   if (name === "ft.dropindex" && args[1] === "dd") return "Delete every key in this index?";
-  const mayFlush = name === "eval" && /flush(all|db)/.test(args[0]);
-  return mayFlush ? "Run a script that may delete every key?" : null;
+  if (name === "eval" && /flush(all|db)|swapdb/.test(args[0])) {
+    return "Run a script that may delete or replace every key?";
+  }
+  return QUESTIONS.get(name) ?? QUESTIONS.get(`${name} ${args[0]}`);
 }
 
 export class PromptView {
@@ -102,14 +130,18 @@ export class PromptView {
   /** @type {Uint8Array[][] | null} */
   #transaction = null;
   #previous = Promise.resolve();
+  #cancellation = new AbortController();
+  #cancelButton = button("Cancel", () => this.#cancel(), { "aria-disabled": "true" });
 
-  constructor() {
+  /** @param {AbortSignal} ended */
+  constructor(ended) {
     const { input, hint, list } = this.#line;
     const run = html("button", { class: "primary" }, "Run");
-    const line = form(() => this.#submit(), { class: "row prompt" }, this.#sign, input, run, list);
+    const controls = [this.#sign, input, run, this.#cancelButton, list];
+    const line = form(() => this.#submit(), { class: "row prompt" }, ...controls);
     const usage =
       "Redis commands, quoted as in redis-cli. Tab completes, the arrow keys recall earlier " +
-      "lines, and HELP describes a command.";
+      "lines, Ctrl-C cancels, and HELP describes a command.";
     this.element = card(
       "Command prompt",
       html("p", { class: "muted" }, usage),
@@ -117,6 +149,12 @@ export class PromptView {
       line,
       hint,
     );
+    this.element.addEventListener("keydown", ({ ctrlKey, key }) => {
+      // With a selection, these keys copy it.
+      if (ctrlKey && key.toLowerCase() === "c" && !String(getSelection())) this.#cancel();
+    });
+    // A line that was typed ahead must not run as the next user.
+    ended.addEventListener("abort", () => this.#cancel());
     // Commands also run without their documentation. HELP says why it is missing.
     input.addEventListener("focus", () =>
       this.#docs.load().then(
@@ -142,12 +180,15 @@ export class PromptView {
     this.#output.append(html("div", {}, html("b", {}, `> ${line.slice(0, 2000)}`), result));
     if (this.#output.children.length > REPLIES_MAX) this.#output.firstChild?.remove();
     this.#output.scrollTop = this.#output.scrollHeight;
+    const { signal } = this.#cancellation;
     // Lines run in order, also when they are typed ahead.
     this.#previous = this.#previous.then(async () => {
-      const output = await this.#run(line).catch(
-        (error) =>
-          `(${hasCode(error, "unknown_outcome") ? "unknown" : "error"}) ${describe(error)}`,
-      );
+      this.#cancelButton.ariaDisabled = "false";
+      const output = await this.#run(line, signal).catch((error) => {
+        if (!hasCode(error, "unknown_outcome")) return `(error) ${describe(error)}`;
+        return `(unknown) ${signal.aborted ? `Cancelled. ${CHECK}` : describe(error)}`;
+      });
+      this.#cancelButton.ariaDisabled = "true";
       result.textContent = output;
       result.classList.toggle("error", output.startsWith("(error)"));
       result.classList.toggle("warn", output.startsWith("(unknown)"));
@@ -157,10 +198,21 @@ export class PromptView {
   }
 
   /**
+   * Cancels the running line, and those that were typed ahead.
+   * @returns {void}
+   */
+  #cancel() {
+    this.#cancellation.abort();
+    this.#cancellation = new AbortController();
+  }
+
+  /**
    * @param {string} line
+   * @param {AbortSignal} signal
    * @returns {Promise<string>}
    */
-  async #run(line) {
+  async #run(line, signal) {
+    if (signal.aborted) return "Cancelled.";
     const words = split(line);
     const name = escape(words[0]).toLowerCase();
     if (CONNECTION_COMMANDS.test(name)) {
@@ -170,9 +222,9 @@ export class PromptView {
       await this.#docs.load();
       return this.#docs.help(words.slice(1).map((word) => escape(word).toUpperCase()));
     }
-    const question = flushQuestion(words, this.#db);
+    const question = questionFor(words, this.#db);
     const scope = sharding.map ? ` Only shard ${sharding.map.shard} is affected.` : "";
-    if (question && !confirm(`${question}${scope} This cannot be undone.`)) return "Cancelled.";
+    if (question && !confirm(question + scope)) return "Cancelled.";
     // The queue is not sent: its commands would run if the node refused the MULTI.
     if (this.#transaction && name === "discard") {
       this.#transaction = null;
@@ -185,7 +237,7 @@ export class PromptView {
     }
     const commands = [...(this.#transaction ?? []), words];
     this.#transaction = null;
-    const replies = await pipeline(this.#db, commands);
+    const replies = await pipeline(this.#db, commands, { signal });
     const last = replies[replies.length - 1];
     const error = last.type === "-" && clusterError(text(last));
     if (error) throw error;
