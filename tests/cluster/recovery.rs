@@ -57,6 +57,7 @@ fn runbooks_work_as_written() {
     }
     await_archived(&mut bash, "user:3");
     let report = run_next(&mut bash);
+    assert_says(&report, "found FLUSHALL");
     assert_says(&report, "imported 3 keys");
     assert_says(&report, "kept 1 keys");
     let state = || ["GET user:1", "GET user:2", "EXISTS user:3", "LINDEX jobs 0"].map(say);

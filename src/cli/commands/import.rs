@@ -2,15 +2,17 @@
 //! into a cluster.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use raftkv_config::StoreArgs;
 use raftkv_config::sources::source::SourceArgs;
+use raftkv_storage::keyspace::DbIndex;
 
 use super::remote::Target;
 use super::stored::{self, Stored};
 use super::target::TargetArgs;
+use super::undo::{Undo, UndoArgs};
 use crate::import::cluster::Cluster;
 use crate::import::patterns::Patterns;
 use crate::import::source::{Method, Source};
@@ -23,12 +25,24 @@ pub struct ImportArgs {
     /// A raftkv backup or archive (a path or `s3://BUCKET/PREFIX`), an RDB or AOF file (also
     /// with gzip or zstd), an AOF directory, - for standard input, or a running server, Sentinel or
     /// Redis Cluster node as `redis://HOST:PORT` or `rediss://HOST:PORT`
-    source: PathBuf,
+    #[arg(required_unless_present = "undo_flush")]
+    source: Option<PathBuf>,
+    #[command(flatten)]
+    undo: UndoArgs,
     /// Import only the keys that match this glob, as in KEYS, and no function libraries. It may be
     /// repeated, and does not apply to an AOF
     #[arg(long = "match", value_name = "PATTERN")]
     #[arg(conflicts_with_all = ["follow", "replace_all_imports"])]
     patterns: Vec<OsString>,
+    /// Import only this database, and no function libraries. It may be repeated, and does not
+    /// apply to an AOF
+    #[arg(long = "db", value_name = "N", value_parser = database)]
+    #[arg(conflicts_with_all = ["follow", "replace_all_imports"])]
+    dbs: Vec<DbIndex>,
+    /// From a backup or an archive, add the missing elements to each hash, set, sorted set, list
+    /// and stream that exists in the cluster. What clients have written stays
+    #[arg(long, conflicts_with_all = ["replace", "replace_all_imports", "verify"])]
+    merge: bool,
     /// Overwrite keys and function libraries that exist in the cluster. Otherwise the import of a
     /// backup or an archive keeps them, and any other import refuses to start. From a running
     /// source, also delete the keys of an earlier import that the source no longer has
@@ -65,13 +79,18 @@ pub struct ImportArgs {
     store: StoreArgs,
 }
 
+fn database(text: &str) -> Result<DbIndex, &'static str> {
+    DbIndex::parse(text.as_bytes()).map_err(|_| "expected a database number from 0 to 15")
+}
+
 /// Runs the command and prints its result.
 pub fn run(args: &ImportArgs) -> anyhow::Result<()> {
     output::finish(args.target.json, import(args))
 }
 
 fn import(args: &ImportArgs) -> anyhow::Result<Report> {
-    let url = args.source.to_str().filter(|text| is_server(text));
+    args.undo.check()?;
+    let url = args.source.as_deref().and_then(Path::to_str).filter(|text| is_server(text));
     let method = match (args.read_commands, args.scan) {
         (true, _) => Method::Commands,
         (false, true) => Method::Dump,
@@ -90,31 +109,50 @@ fn import(args: &ImportArgs) -> anyhow::Result<Report> {
         )));
     }
     if source.is_some() {
-        stored::refuse_target(&args.point)?;
+        refuse_flags_of_saved_data(args)?;
     }
     let cluster = Cluster::connect(&args.target.endpoint()?)?;
     let options = &ImportOptions {
-        patterns: Patterns::new(&args.patterns),
+        patterns: Patterns::new(&args.patterns, &args.dbs),
+        merge: args.merge,
         replace: args.replace,
         replace_all_imports: args.replace_all_imports,
         verify: args.verify,
         skip_unsupported: args.skip_unsupported,
     };
-    match source {
-        Some(source) if args.follow => follow_server(options, source, cluster, args.target.json),
-        Some(source) => import_server(options, &source, cluster),
-        None => import_stored(args, options, cluster),
+    match (source, args.source.as_deref()) {
+        (Some(source), _) if args.follow => {
+            follow_server(options, source, cluster, args.target.json)
+        }
+        (Some(source), _) => import_server(options, &source, cluster),
+        (None, Some(path)) if !args.undo.undo_flush => import_stored(path, args, options, cluster),
+        (None, path) => {
+            let (target, clusters) = (&args.target, &args.point.archived_clusters[..]);
+            let archive = path.map(|path| (path, &args.store));
+            Undo { args: &args.undo, target, archive, clusters }.run(options.clone(), cluster)
+        }
     }
 }
 
+/// Refuses the flags that need a raftkv backup or archive.
+fn refuse_flags_of_saved_data(args: &ImportArgs) -> Result<(), CodedError> {
+    if args.undo.undo_flush {
+        return Err(CodedError::usage(super::undo::NEEDS_ARCHIVE));
+    } else if args.merge {
+        return Err(CodedError::usage("--merge needs a raftkv backup or archive as the source"));
+    }
+    stored::refuse_target(&args.point)
+}
+
 fn import_stored(
+    path: &Path,
     args: &ImportArgs,
     options: &ImportOptions,
     cluster: Cluster,
 ) -> anyhow::Result<Report> {
-    let saved = match Stored::open(&args.source, &args.store)? {
+    let saved = match Stored::open(path, &args.store)? {
         Stored::Redis(input) => {
-            stored::refuse_target(&args.point)?;
+            refuse_flags_of_saved_data(args)?;
             return import_file(options, input, cluster);
         }
         Stored::Raftkv(saved) => saved,

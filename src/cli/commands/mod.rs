@@ -28,4 +28,5 @@ mod stdin;
 mod stored;
 mod target;
 mod timeline_plan;
+mod undo;
 pub mod writes;

@@ -169,7 +169,7 @@ fn convert_shards(
     Ok((Input::of_shards(name, inputs), index))
 }
 
-fn to_rdb(name: String, content: Content, patterns: &Patterns) -> anyhow::Result<Input> {
+pub(super) fn to_rdb(name: String, content: Content, patterns: &Patterns) -> anyhow::Result<Input> {
     let (mut file, mut options) = (temporary_file()?, ExportOptions::default());
     options.keeps_stream_state = true;
     let (mut progress, mut keys, mut failure) = (Progress::start(), 0_u64, None);

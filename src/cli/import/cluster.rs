@@ -139,6 +139,15 @@ impl Cluster {
         self.runtime.block_on(join_all(self.groups.iter_mut().map(Group::find_members)));
     }
 
+    /// Returns the nodes of each group, in the order of the shards.
+    pub(crate) fn members(&self) -> Vec<Vec<Endpoint>> {
+        self.groups.iter().map(Group::members).collect()
+    }
+
+    pub(crate) fn can_merge(&self) -> bool {
+        self.limits.level >= FeatureLevel::V11
+    }
+
     pub(super) fn has_cache(&self) -> bool {
         self.groups.iter().any(|group| group.cache.is_some())
     }

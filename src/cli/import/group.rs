@@ -1,6 +1,7 @@
 //! Client of one Raft group, for imports and resharding. It follows redirects and retries through a
 //! failover, so every request that it is given must be safe to repeat.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -60,6 +61,12 @@ impl Group {
     /// Returns the node that was called last.
     pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.connection.endpoint
+    }
+
+    /// Returns each known address of the group once.
+    pub(super) fn members(&self) -> Vec<Endpoint> {
+        let mut seen = BTreeSet::new();
+        self.endpoints.iter().filter(|it| seen.insert(it.to_string())).cloned().collect()
     }
 
     pub(super) fn name(&self) -> String {

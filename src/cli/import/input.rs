@@ -139,7 +139,7 @@ impl Input {
         Self { name, files, patterns: Patterns::default(), inventory: Inventory::default() }
     }
 
-    pub(super) fn matching(self, patterns: &Patterns) -> Self {
+    pub(crate) fn matching(self, patterns: &Patterns) -> Self {
         Self { patterns: patterns.clone(), ..self }
     }
 
@@ -175,8 +175,8 @@ impl Input {
                 match &item {
                     Item::Record(record) if !self.patterns.chooses(record) => Ok(()),
                     Item::Unit(_) if !self.patterns.is_empty() => bail!(CodedError::usage(
-                        "--match cannot choose among the commands of an AOF, which may name \
-                         several keys; import an RDB file, or a server that has loaded the AOF"
+                        "--match and --db cannot choose among the commands of an AOF, which may \
+                         name several keys; import an RDB file, or a server that has loaded it"
                     )),
                     _ => visit(item),
                 }

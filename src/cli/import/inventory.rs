@@ -16,7 +16,7 @@ use super::configuration::Configuration;
 use crate::output::{CodedError, Report, print_note};
 
 /// The auxiliary field in which an export has the definition of one index.
-const INDEX_FIELD: &[u8] = b"raftkv-search-index";
+pub(super) const INDEX_FIELD: &[u8] = b"raftkv-search-index";
 /// The types of the indexes and dictionaries of RediSearch, and of the indexes of valkey-search.
 const SEARCH_TYPES: [&[u8]; 3] = [b"ft_index0", b"scdtype00", b"Vk-Search"];
 /// Memory limit for the list of indexes; no cluster holds that many. The indexes beyond the limit

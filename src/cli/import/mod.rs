@@ -4,8 +4,8 @@
 //! | Module | Job |
 //! |---|---|
 //! | `input`, `survey`, `load` | Read files, check them completely, then write them |
-//! | `restore` | Write a backup or an archive beside the keys of clients |
-//! | `patterns` | Choose keys with `--match` |
+//! | `restore`, `outcomes` | Write a backup or an archive beside clients' keys, and report it |
+//! | `patterns` | Choose keys with `--match` and `--db` |
 //! | `inventory` | Create or name search indexes, and name whatever else is left out |
 //! | `configuration` | Name the source's users and settings that the cluster lacks |
 //! | `source` | Find and read the servers of a running source |
@@ -33,6 +33,7 @@ pub(crate) mod input;
 mod inventory;
 mod libraries;
 mod load;
+mod outcomes;
 pub(crate) mod patterns;
 mod remarks;
 mod repair;
@@ -43,7 +44,7 @@ mod steps;
 mod survey;
 mod verify;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use raftkv_storage::keyspace::rdb_file::ReadError;
 
 use crate::output::{self, Report};
@@ -52,6 +53,7 @@ use copy::Origin;
 use input::Input;
 use patterns::Patterns;
 use repair::Repairer;
+use restore::Existing;
 use source::{Snapshot, Source};
 use steps::Steps;
 use survey::Survey;
@@ -61,8 +63,10 @@ const FILE_OMISSIONS: &str = "note: a file has no users, no cached scripts and n
     as notify-keyspace-events. Give the cluster those that your application needs";
 
 /// The flags of `raftkv import` that decide what is written.
+#[derive(Clone)]
 pub(crate) struct ImportOptions {
     pub(crate) patterns: Patterns,
+    pub(crate) merge: bool,
     pub(crate) replace: bool,
     pub(crate) replace_all_imports: bool,
     pub(crate) verify: bool,
@@ -74,6 +78,20 @@ impl ImportOptions {
         let mut steps = Steps::new(cluster, id, replays, self.replace || self.replace_all_imports);
         steps.replaces_all = self.replace_all_imports;
         steps
+    }
+
+    fn existing(&self, cluster: &Cluster) -> anyhow::Result<Existing> {
+        ensure!(
+            !self.merge || cluster.can_merge(),
+            "--merge needs feature level 11, and the cluster is at level {}: update every node, \
+             then run 'raftkv cluster upgrade'",
+            cluster.limits.level
+        );
+        Ok(match (self.replace, self.merge) {
+            (true, _) => Existing::Replace,
+            (false, true) => Existing::Merge,
+            (false, false) => Existing::Keep,
+        })
     }
 }
 
@@ -129,12 +147,23 @@ pub(crate) fn import_saved(
     if options.verify {
         return import_file(options, input, cluster);
     }
-    let input = input.matching(&options.patterns);
+    let (input, existing) = (input.matching(&options.patterns), options.existing(&cluster)?);
     let survey = Survey::take(&input, cluster.limits, options.skip_unsupported)?;
     let mut steps = options.steps(cluster, survey.checksum, false);
-    let mut report = restore::run(&mut steps, &input, survey)?;
+    let mut report = restore::run(&mut steps, &input, survey, existing)?;
     report.json["index"] = index.into();
     Ok(report)
+}
+
+/// Reports what [`import_saved`] would do with the chosen keys of `input`, and writes nothing.
+pub(crate) fn preview_saved(
+    options: &ImportOptions,
+    input: &Input,
+    cluster: Cluster,
+) -> anyhow::Result<Report> {
+    let existing = options.existing(&cluster)?;
+    let survey = Survey::take(input, cluster.limits, options.skip_unsupported)?;
+    restore::preview(&mut options.steps(cluster, survey.checksum, false), input, &survey, existing)
 }
 
 /// Copies a running source, and applies its writes until a signal arrives.

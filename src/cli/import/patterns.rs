@@ -1,46 +1,73 @@
-//! `--match`: the glob patterns that choose the keys of an import.
+//! `--match` and `--db`: the glob patterns and the databases that choose the keys of an import.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use raftkv_storage::keyspace::glob;
+use raftkv_storage::keyspace::import::DbSet;
 use raftkv_storage::keyspace::rdb_file::Record;
+use raftkv_storage::keyspace::{DbIndex, glob};
 
-/// A key is chosen if any pattern matches it. Without patterns, everything is chosen.
+use super::inventory::INDEX_FIELD;
+
+/// A key is chosen if it is in one of the databases, and any pattern matches it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Patterns(Vec<Vec<u8>>);
+pub(crate) struct Patterns {
+    /// Empty for all keys.
+    globs: Vec<Vec<u8>>,
+    /// `None` for all databases.
+    pub(crate) dbs: Option<DbSet>,
+}
 
 impl Patterns {
-    pub(crate) fn new(patterns: &[OsString]) -> Self {
-        Self(patterns.iter().map(|pattern| pattern.as_bytes().to_vec()).collect())
+    pub(crate) fn new(patterns: &[OsString], dbs: &[DbIndex]) -> Self {
+        Self {
+            globs: patterns.iter().map(|pattern| pattern.as_bytes().to_vec()).collect(),
+            dbs: (!dbs.is_empty()).then(|| dbs.iter().copied().collect()),
+        }
     }
 
+    /// Returns whether everything is chosen, including the function libraries.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.chooses_indexes() && self.dbs.is_none()
+    }
+
+    /// Returns whether whole databases are chosen, and with them their search indexes.
+    pub(super) fn chooses_indexes(&self) -> bool {
+        self.globs.is_empty()
     }
 
     pub(crate) fn chooses_key(&self, key: &[u8]) -> bool {
         // No server waits for the match, so it has no step budget that could drop a key.
         let mut steps = u64::MAX;
-        self.is_empty() || self.0.iter().any(|pattern| glob::matches(pattern, key, &mut steps))
+        self.globs.is_empty() || self.globs.iter().any(|it| glob::matches(it, key, &mut steps))
     }
 
-    /// Patterns choose only keys, and so leave out the function libraries.
+    fn chooses_db(&self, db: impl TryInto<u8>) -> bool {
+        self.dbs.is_none_or(|dbs| DbIndex::new(db).is_some_and(|db| dbs.contains(db)))
+    }
+
     pub(super) fn chooses(&self, record: &Record) -> bool {
         match record {
-            Record::Part(part) => self.chooses_key(&part.key),
-            Record::Unsupported { key, .. } | Record::Dropped { key, .. } => self.chooses_key(key),
+            Record::Part(part) => self.chooses_db(part.db.get()) && self.chooses_key(&part.key),
+            Record::Unsupported { db, key, .. } => self.chooses_db(*db) && self.chooses_key(key),
+            Record::Dropped { db, key, .. } => self.chooses_db(*db) && self.chooses_key(key),
             Record::Library(_) => self.is_empty(),
-            Record::Aux { .. } => true,
+            // The definition of a search index begins with its database.
+            Record::Aux { name, value } => {
+                name != INDEX_FIELD || value.first().is_none_or(|db| self.chooses_db(*db))
+            }
         }
     }
 
-    /// Returns a checksum of the patterns, which is zero without any.
+    /// Returns a checksum of the choice, which is zero if everything is chosen.
     pub(super) fn checksum(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
-        for pattern in &self.0 {
+        for pattern in &self.globs {
             hasher.update(&(pattern.len() as u64).to_le_bytes());
             hasher.update(pattern);
+        }
+        if let Some(dbs) = self.dbs {
+            DbIndex::all().for_each(|db| hasher.update(&[dbs.contains(db).into()]));
         }
         hasher.finalize()
     }

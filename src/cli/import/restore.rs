@@ -2,36 +2,59 @@
 //!
 //! An existing key may have been written since the backup, so it stays unless `--replace` is given.
 //! A look-up before each step finds such keys, and saves sending their values. The cluster checks
-//! again as it applies the step, because a client may have created a key in between.
+//! again as it applies the step, because a client may have created a key in between. With
+//! `--merge` an existing collection is sent too, and the cluster reports what it has done with it.
 //!
 //! A key appears whole or not at all, and nothing is deleted. So a run needs no position: after an
 //! interruption the next one starts from the beginning, and skips the keys that exist.
 
 use anyhow::Context;
 use raftkv_api_client as api_client;
-use raftkv_storage::keyspace::import::StepKind;
+use raftkv_storage::keyspace::import::{MergeOutcome, StepKind};
 use raftkv_storage::keyspace::rdb_file::{Part, Record};
-use serde_json::json;
 
 use super::batches::is_full;
 use super::input::{Input, Item};
 use super::load;
+use super::outcomes::{Outcomes, SavedKey};
 use super::steps::{Refusal, Steps};
-use super::survey::{Survey, describe, name_of};
+use super::survey::{Survey, name_of};
 use crate::output::{Report, print_note};
 
 const POSITION: &str = "restore";
-const KEPT_SHOWN: u64 = 20;
 
-pub(super) fn run(steps: &mut Steps, input: &Input, mut survey: Survey) -> anyhow::Result<Report> {
+/// What happens to a key that exists in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Existing {
+    Keep,
+    Merge,
+    Replace,
+}
+
+/// Reports what [`run`] would do now, and writes nothing.
+pub(super) fn preview(
+    steps: &mut Steps,
+    input: &Input,
+    survey: &Survey,
+    existing: Existing,
+) -> anyhow::Result<Report> {
+    Ok(StepWriter::new(steps, existing, true).add_all(input, survey)?.preview(survey))
+}
+
+pub(super) fn run(
+    steps: &mut Steps,
+    input: &Input,
+    mut survey: Survey,
+    existing: Existing,
+) -> anyhow::Result<Report> {
     if !steps.replaces {
         keep_libraries(steps, &mut survey)?;
     }
     load::load_libraries(steps, &survey)?;
     survey.inventory.create_indexes(&mut steps.cluster)?;
     steps.attempt(begin)?;
-    let counts = match write(steps, input, &survey) {
-        Ok(counts) => counts,
+    let outcomes = match write(steps, input, &survey, existing) {
+        Ok(outcomes) => outcomes,
         Err(error) if error.is::<api_client::Error>() => {
             return Err(error.context("the import is incomplete; run the same command again"));
         }
@@ -44,7 +67,9 @@ pub(super) fn run(steps: &mut Steps, input: &Input, mut survey: Survey) -> anyho
         }
     };
     steps.end()?;
-    Ok(survey.inventory.complete(counts.report(input, &survey), &mut steps.cluster))
+    Ok(survey
+        .inventory
+        .complete(outcomes.report(input, &survey, existing == Existing::Merge), &mut steps.cluster))
 }
 
 /// Starts the import again, which discards a value that an earlier run has left incomplete.
@@ -71,42 +96,58 @@ fn keep_libraries(steps: &mut Steps, survey: &mut Survey) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn write(steps: &mut Steps, input: &Input, survey: &Survey) -> anyhow::Result<Counts> {
-    let settings = (steps.cluster.limits, false);
-    let mut writer = StepWriter {
-        steps,
-        parts: Vec::new(),
-        bytes: 0,
-        has_begun: false,
-        is_kept: false,
-        counts: Counts::default(),
-    };
-    load::read_from(&[], (input, survey, "importing"), settings, |_, item| match item {
-        Item::Record(Record::Part(part)) => writer.add(part),
-        _ => Ok(()),
-    })?;
-    writer.send()?;
-    let StepWriter { steps, counts, .. } = writer;
+fn write(
+    steps: &mut Steps,
+    input: &Input,
+    survey: &Survey,
+    existing: Existing,
+) -> anyhow::Result<Outcomes> {
+    let mut outcomes = StepWriter::new(steps, existing, false).add_all(input, survey)?;
     let record = steps.state()?.record.context(Refusal::Superseded)?;
-    let (written, kept) = (counts.written.saturating_sub(record.kept), counts.kept + record.kept);
-    // With `--replace`, the cluster keeps only keys that clients have written during the import.
-    let spared = if steps.replaces { record.kept } else { 0 };
-    Ok(Counts { written, kept, spared, replaced: counts.replaced.min(written) })
+    outcomes.add_kept_by_cluster(record.kept, steps.replaces);
+    Ok(outcomes)
 }
 
 /// Collects parts into steps.
 struct StepWriter<'a> {
     steps: &'a mut Steps,
+    existing: Existing,
+    /// Whether it only looks keys up, and sends no step.
+    is_preview: bool,
     parts: Vec<Part>,
     bytes: usize,
     /// Whether a part of the key that is being read has been added.
     has_begun: bool,
-    /// Whether the key that is being sent exists, and stays.
-    is_kept: bool,
-    counts: Counts,
+    /// The outcome that the look-up predicts for the key that is being sent.
+    expected: MergeOutcome,
+    outcomes: Outcomes,
 }
 
-impl StepWriter<'_> {
+impl<'a> StepWriter<'a> {
+    fn new(steps: &'a mut Steps, existing: Existing, is_preview: bool) -> Self {
+        Self {
+            steps,
+            existing,
+            is_preview,
+            parts: Vec::new(),
+            bytes: 0,
+            has_begun: false,
+            expected: MergeOutcome::Written,
+            outcomes: Outcomes::default(),
+        }
+    }
+
+    fn add_all(mut self, input: &Input, survey: &Survey) -> anyhow::Result<Outcomes> {
+        let settings = (self.steps.cluster.limits, false);
+        let activity = if self.is_preview { "looking for existing keys" } else { "importing" };
+        load::read_from(&[], (input, survey, activity), settings, |_, item| match item {
+            Item::Record(Record::Part(part)) => self.add(part),
+            _ => Ok(()),
+        })?;
+        self.send()?;
+        Ok(self.outcomes)
+    }
+
     fn add(&mut self, mut part: Part) -> anyhow::Result<()> {
         if part.is_first || !self.has_begun {
             // The cluster adds only to a value that exists, so a hash begins with a live field.
@@ -125,68 +166,44 @@ impl StepWriter<'_> {
     }
 
     fn send(&mut self) -> anyhow::Result<()> {
-        let Self { steps, counts, is_kept, .. } = self;
+        let Self { steps, existing, expected, outcomes, .. } = self;
         let firsts = self.parts.iter().filter(|part| part.is_first);
         let keys: Vec<_> = firsts.map(|part| (part.db, part.key.clone())).collect();
-        let mut found = steps.cluster.exist(&keys)?.into_iter();
+        let (mut found, limits) = (steps.cluster.exist(&keys)?.into_iter(), steps.cluster.limits);
+        // For each group, the keys whose outcome it reports.
+        let mut awaited = vec![Vec::new(); limits.groups()];
         for part in self.parts.drain(..) {
             if part.is_first {
                 let exists = found.next() == Some(true);
-                *is_kept = exists && !steps.replaces;
-                counts.kept += u64::from(*is_kept);
-                counts.written += u64::from(!*is_kept);
-                counts.replaced += u64::from(exists && steps.replaces);
-                if *is_kept && counts.kept <= KEPT_SHOWN {
-                    print_note(format_args!("kept: {}", describe(part.db, &part.key)));
-                }
+                *expected = match *existing {
+                    Existing::Merge if exists && part.is_mergeable() => MergeOutcome::Merged,
+                    Existing::Merge | Existing::Keep if exists => MergeOutcome::Kept,
+                    _ => MergeOutcome::Written,
+                };
+                outcomes.replaced += u64::from(exists && *existing == Existing::Replace);
             }
-            if !*is_kept {
+            let is_sent = *expected != MergeOutcome::Kept && !self.is_preview;
+            let merges = is_sent && *existing == Existing::Merge;
+            if merges {
+                part.push_merge_to(steps.batches.of(&part.key));
+            } else if is_sent {
                 part.push_restore_to(steps.batches.of(&part.key));
+            }
+            if part.is_last && merges {
+                awaited[limits.group_of(&part.key)].push((SavedKey::of(part), *expected));
+            } else if part.is_last {
+                outcomes.add(SavedKey::of(part), *expected);
             }
         }
         self.bytes = 0;
-        if steps.batches.is_empty() { Ok(()) } else { steps.send(StepKind::Continue, POSITION) }
-    }
-}
-
-/// The outcome for the input's unexpired keys.
-#[derive(Clone, Copy, Debug, Default)]
-struct Counts {
-    written: u64,
-    /// How many of the written keys existed at the look-up.
-    replaced: u64,
-    kept: u64,
-    /// How many of the kept keys stay in spite of `--replace`.
-    spared: u64,
-}
-
-impl Counts {
-    fn report(self, input: &Input, survey: &Survey) -> Report {
-        let Self { written, replaced, kept, spared } = self;
-        let (libraries, unsupported) = (survey.libraries.len(), survey.unsupported_keys());
-        let expired = survey.keys().saturating_sub(written + kept);
-        let mut text = format!("imported {written} keys");
-        text.extend((libraries > 0).then(|| format!(", {libraries} function libraries")));
-        text += &format!(" from {}", input.name);
-        text.extend((replaced > 0).then(|| format!("; replaced {replaced} existing keys")));
-        text.extend((expired > 0).then(|| format!("; {expired} keys had expired")));
-        text.extend((unsupported > 0).then(|| format!("; skipped {unsupported} unsupported keys")));
-        text.extend((spared > 0).then(|| {
-            format!(
-                "\nkept {spared} keys that clients have written during the import; stop those \
-                 clients, and run it again to overwrite them"
-            )
-        }));
-        text.extend((kept > spared).then(|| {
-            format!(
-                "\nkept {kept} keys that already exist in the cluster; --verify lists those that \
-                 differ, and --replace overwrites them"
-            )
-        }));
-        let json = json!({
-            "keys": written, "kept": kept, "replaced": replaced, "libraries": libraries,
-            "expired": expired, "unsupported": unsupported,
-        });
-        Report { text, json }
+        if steps.batches.is_empty() {
+            return Ok(());
+        }
+        for (keys, reported) in awaited.into_iter().zip(steps.send_restored(POSITION)?) {
+            for (at, (key, expected)) in keys.into_iter().enumerate() {
+                outcomes.add(key, reported.get(at).copied().unwrap_or(expected));
+            }
+        }
+        Ok(())
     }
 }

@@ -15,7 +15,7 @@ use raftkv_api_client::printable;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::cache::IMPORT_EVICTED;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::import::{Record, Step, StepKind};
+use raftkv_storage::keyspace::import::{MergeOutcome, Record, Step, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 
 use super::batches::Batches;
@@ -157,11 +157,28 @@ impl Steps {
         self.send_each(kind, |_| position.to_owned())
     }
 
+    /// Continues with the collected parts, and returns for each group the outcomes of the keys that
+    /// it was asked to merge. A group has none if its answer was lost.
+    pub(super) fn send_restored(
+        &mut self,
+        position: &str,
+    ) -> anyhow::Result<Vec<Vec<MergeOutcome>>> {
+        self.send_step(StepKind::Continue, |_| position.to_owned())
+    }
+
     pub(super) fn send_each(
         &mut self,
         kind: StepKind,
         position: impl Fn(usize) -> String,
     ) -> anyhow::Result<()> {
+        self.send_step(kind, position).map(drop)
+    }
+
+    fn send_step(
+        &mut self,
+        kind: StepKind,
+        position: impl Fn(usize) -> String,
+    ) -> anyhow::Result<Vec<Vec<MergeOutcome>>> {
         let (id, token) = (self.id, RandomState::new().hash_one(&self.tokens) | 1);
         let (holds_expiry, replaces) = (self.replays, self.replaces_keys);
         let (batches, is_recorded) = (self.batches.take(), Cell::new(false));
@@ -170,15 +187,16 @@ impl Steps {
             let (expected, position) = (tokens[at], format!("{history}/{}", position(at)));
             // The first step of an interrupted import may not have reached this group.
             if expected == 0 && matches!(kind, StepKind::Undo | StepKind::Pause) {
-                return Ok(0);
+                return Ok((0, Vec::new()));
             }
             let position = position.as_bytes();
             let step = Step { id, expected, token, kind, holds_expiry, replaces, position };
-            apply(group, step, &batches.groups[at], &is_recorded).await.map(|()| token)
+            apply(group, step, &batches.groups[at], &is_recorded).await.map(|it| (token, it))
         });
         self.has_stepped |= applied.is_ok() || is_recorded.get();
-        self.tokens = applied?;
-        Ok(())
+        let outcomes;
+        (self.tokens, outcomes) = applied?.into_iter().unzip();
+        Ok(outcomes)
     }
 
     /// Returns the token of the last step in one of the groups.
@@ -214,17 +232,19 @@ async fn apply(
     step: Step<'_>,
     batch: &Batch,
     is_recorded: &Cell<bool>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<MergeOutcome>> {
     let Step { id, expected, token, kind, .. } = step;
     let replies = group.call(step.encode(batch)).await?;
     match &replies[..] {
-        [Reply::Ok] => {}
+        [Reply::Ok, rest @ ..] if !matches!(rest.last(), Some(Reply::Error(_))) => {
+            return Ok(rest.iter().filter_map(MergeOutcome::decode).collect());
+        }
         [reply, ..] if *reply == TRANSACTION_OUT_OF_MEMORY => bail!(
             "the data exceeds the cluster's maxmemory. Raise the limit{}, then run the same \
              command again: it continues where it has stopped",
             if step.holds_expiry { "" } else { ", or add to cache-prefixes or cache-databases" }
         ),
-        [error @ Reply::Error(_), ..] => return checked(error.clone()).map(drop),
+        [error @ Reply::Error(_), ..] => return checked(error.clone()).map(|_| Vec::new()),
         // A command has failed, or the token check has refused the step, perhaps as a duplicate.
         _ => match state_in(group, id).await?.record.map(|record| (record.token, record.failure)) {
             Some((found, None)) if found == token => {}
@@ -245,5 +265,5 @@ async fn apply(
             _ => bail!(Refusal::Superseded),
         },
     }
-    Ok(())
+    Ok(Vec::new())
 }

@@ -73,7 +73,7 @@ impl Survey {
         let mut survey = Self { inventory: input.inventory.clone(), ..Self::default() };
         survey.checksum = input.read("checking", limits, |item| match item {
             Item::Record(record) => {
-                survey.inventory.add_record(&record, input.patterns.is_empty());
+                survey.inventory.add_record(&record, input.patterns.chooses_indexes());
                 survey.add_record(record, limits)
             }
             Item::Unit(unit) => {
@@ -83,7 +83,7 @@ impl Survey {
         })?;
         survey.inventory.check(limits, may_skip || !input.patterns.is_empty())?;
         if !input.patterns.is_empty() && survey.keys() == 0 && survey.unsupported.is_empty() {
-            print_note(format_args!("warning: --match chooses no key of {}", input.name));
+            print_note(format_args!("warning: no key of {} is chosen", input.name));
         }
         let has_commands = survey.commands > 0 || survey.has_unsupported_commands;
         if survey.unsupported.is_empty() || may_skip && !has_commands {

@@ -82,7 +82,7 @@ impl Partitions {
             let Item::Record(record) = item else {
                 bail!("--verify cannot read an AOF; compare with a server that has loaded it")
             };
-            inventory.add_record(&record, input.patterns.is_empty());
+            inventory.add_record(&record, input.patterns.chooses_indexes());
             let other = |content: &[u8]| Summary { fingerprint: hash_of(content), deadline_ms: 0 };
             match record {
                 Record::Part(part) if part.deadline_ms.is_none_or(|deadline| deadline > now) => {

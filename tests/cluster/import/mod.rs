@@ -15,4 +15,5 @@ mod replace;
 mod scan;
 pub(crate) mod shards;
 mod switch;
+mod undo;
 mod versions;

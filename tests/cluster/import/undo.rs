@@ -1,0 +1,177 @@
+//! `raftkv import` with `--db`, `--merge` and `--undo-flush`.
+
+use std::process::Command;
+
+use raftkv_test_support::process::client::Value;
+use raftkv_test_support::process::sharded::Sharded;
+use raftkv_test_support::process::{Cluster, Node, cli, program, wait_for, wait_until};
+use serde_json::{Value as Json, json};
+
+use super::content::items;
+use super::harness::{Importer, assert_says, call, import, start_cluster};
+
+/// Runs commands on one connection, and returns the last reply.
+fn run(node: &Node, lines: &[&str]) -> Value {
+    let mut resp = node.resp();
+    lines.iter().map(|line| call(&mut resp, line)).reduce(|_, last| last).unwrap()
+}
+
+fn words(reply: Value) -> String {
+    Vec::from_iter(items(reply).iter().map(|item| item.text().unwrap_or("-"))).join(" ")
+}
+
+fn undo(node: &Node, flags: &[&str]) -> Result<String, String> {
+    node.cli(&[&["import", "--undo-flush"], flags].concat())
+}
+
+fn undo_json(node: &Node, flags: &[&str]) -> Json {
+    serde_json::from_str(&undo(node, &[flags, &["--json"]].concat()).unwrap()).unwrap()
+}
+
+fn back_up(cluster: &Cluster) -> std::path::PathBuf {
+    let file = cluster.dir().join("cluster.backup");
+    cluster.nodes[0].cli(&["backup", file.to_str().unwrap()]).unwrap();
+    file
+}
+
+#[test]
+fn db_chooses_databases_with_their_search_indexes() {
+    let (cluster, _) = start_cluster(1, &[]);
+    let (node, index) = (&cluster.nodes[0], "FT.CREATE index SCHEMA name TAG");
+    run(node, &["SET k 0", index, "SELECT 1", "SET k 1", "SELECT 2", "SET k 2"]);
+    let file = back_up(&cluster);
+    run(node, &["FLUSHALL"]);
+    assert_says(&import(node, &file, &["--db=1", "--db=2"]).unwrap(), &["imported 2 keys"]);
+    assert_eq!(run(node, &["DBSIZE"]), Value::Integer(0));
+    assert_eq!(words(run(node, &["FT._LIST"])), "");
+    assert_says(&import(node, &file, &["--db=2", "--verify"]).unwrap(), &["verified: 1 keys"]);
+    import(node, &file, &["--db=0"]).unwrap();
+    assert_eq!(words(run(node, &["FT._LIST"])), "index");
+    assert_says(&import(node, &file, &["--db=16"]).unwrap_err(), &["0 to 15"]);
+}
+
+#[test]
+fn merge_adds_once_and_names_collections_and_counters_first() {
+    let (cluster, _) = start_cluster(1, &[]);
+    let node = &cluster.nodes[0];
+    let cache = format!("MSET{}", String::from_iter((0..30).map(|it| format!(" cache:{it} x"))));
+    run(node, &[&cache, "RPUSH jobs a b", "SET visits 41", "SADD was-set a", "HSET gone f v"]);
+    let file = back_up(&cluster);
+    run(node, &["FLUSHALL", &cache, "RPUSH jobs c", "INCR visits", "RPUSH was-set b"]);
+    let merge = || Importer::start(node, file.to_str().unwrap(), &["--merge"]).end().unwrap();
+    let report = merge();
+    assert_says(&report, &["imported 1 keys", "merged 1 collections", "kept 32 keys"]);
+    let kept = Vec::from_iter(report.lines().filter(|line| line.starts_with("kept: ")));
+    assert_says(kept[0], &["was-set", "(set)"]);
+    assert_says(kept[1], &["visits", "(counter, was 41)"]);
+    assert_eq!(kept.len(), 20);
+    assert_says(&merge(), &["imported 0 keys", "2 collections lacked nothing"]);
+    assert_eq!(words(run(node, &["LRANGE jobs 0 -1"])), "a b c");
+    assert_eq!(run(node, &["GET visits"]).text(), Some("1"));
+}
+
+#[test]
+fn merge_of_a_long_list_loses_no_concurrent_push() {
+    let (cluster, _) = start_cluster(1, &[]);
+    let (node, mut resp) = (&cluster.nodes[0], cluster.nodes[0].resp());
+    // The list takes several steps.
+    for number in 0..30 {
+        resp.call(&["RPUSH", "jobs", &format!("{number:02}").repeat(50_000)]).unwrap();
+    }
+    let file = back_up(&cluster);
+    run(node, &["FLUSHALL", "RPUSH jobs 0"]);
+    let mut command = Command::new(program());
+    command.arg("import").arg(&file).args(["--merge", "--endpoint", &node.endpoint()]);
+    let mut pushed = vec!["0".to_owned()];
+    std::thread::scope(|scope| {
+        let importer = scope.spawn(|| command.output().unwrap());
+        while !importer.is_finished() {
+            pushed.push(pushed.len().to_string());
+            call(&mut resp, &format!("RPUSH jobs {}", pushed.len() - 1));
+        }
+        assert!(importer.join().unwrap().status.success());
+    });
+    assert_eq!(words(run(node, &["LRANGE jobs 30 -1"])), pushed.join(" "));
+}
+
+#[test]
+fn undo_shows_the_flush_and_then_brings_back_only_its_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, leader) = start_cluster(3, &["--backup-dir", dir.path().to_str().unwrap()]);
+    let node = &cluster.nodes[leader];
+    run(node, &["SET session x", "SELECT 1", "SET order paid", "ZADD schedule 1 old"]);
+    run(node, &["SELECT 1", "FLUSHDB", "FLUSHDB", "ZADD schedule 2 new"]);
+    run(node, &["DEL session"]);
+    let shown = undo(node, &[]).unwrap();
+    let flush = ["FLUSHDB of database 1", "\"default\" from 127.0.0.1:", "removed 2 keys"];
+    assert_says(&shown, &flush);
+    assert_says(&shown, &["would import 1 keys; would merge 1 collections", "--yes"]);
+    assert_eq!(run(node, &["SELECT 1", "DBSIZE"]), Value::Integer(1));
+
+    cluster.nodes[(leader + 1) % 3].kill();
+    let report = undo_json(&cluster.nodes[(leader + 2) % 3], &["--yes"]);
+    assert_eq!(json!([report["keys"], report["merged"], report["undone"]]), json!([1, 1, true]));
+    let node = &cluster.nodes[cluster.leader()];
+    assert_eq!(words(run(node, &["SELECT 1", "ZRANGE schedule 0 -1"])), "old new");
+    assert_eq!(run(node, &["EXISTS session"]), Value::Integer(0));
+}
+
+#[test]
+fn earlier_flush_is_chosen_by_index_or_by_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, _) = start_cluster(1, &["--backup-dir", dir.path().to_str().unwrap()]);
+    let node = &cluster.nodes[0];
+    run(node, &["SELECT 2", "SET order paid", "FLUSHDB"]);
+    let mistake = undo_json(node, &[])["flushes"][0]["index"].clone();
+    run(node, &["SELECT 1", "SET page html", "FLUSHDB"]);
+    let last = undo_json(node, &[]);
+    assert_eq!(last["flushes"][0]["db"], 1);
+    assert_eq!(last["other_flushes"][0]["index"], mistake);
+    assert_eq!(undo_json(node, &["--db=2"])["flushes"][0]["index"], mistake);
+    assert_says(&undo(node, &["--flush=999999"]).unwrap_err(), &["stored: FLUSHDB", "--flush"]);
+    undo(node, &["--flush", &mistake.to_string(), "--yes"]).unwrap();
+    assert_eq!(run(node, &["SELECT 2", "GET order"]).text(), Some("paid"));
+    assert_eq!(run(node, &["SELECT 1", "DBSIZE"]), Value::Integer(0));
+}
+
+#[test]
+fn undo_from_an_archive_skips_a_flush_of_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = dir.path().to_str().unwrap();
+    let (cluster, _) = start_cluster(1, &["--archive", archive]);
+    let node = &cluster.nodes[0];
+    wait_for("the first base", || cli(&["archive", "status", archive]).ok());
+    run(node, &["SET session x", "SELECT 1", "RPUSH jobs old", "FLUSHDB"]);
+    assert_says(&undo(node, &[]).unwrap_err(), &["FLUSHDB of database 1", "--backup-dir"]);
+    run(node, &["SELECT 1", "FLUSHDB", "FLUSHDB", "RPUSH jobs new"]);
+    run(node, &["DEL session"]);
+    wait_until("the upload", || cli(&["archive", "find", archive, "--command=DEL"]).is_ok());
+    assert_says(&undo(node, &[archive, "--yes"]).unwrap(), &["removed 1 keys", "merged 1"]);
+    assert_eq!(words(run(node, &["SELECT 1", "LRANGE jobs 0 -1"])), "old new");
+    assert_eq!(run(node, &["EXISTS session"]), Value::Integer(0));
+
+    let file = back_up(&cluster);
+    assert_says(&import(node, &file, &["--undo-flush"]).unwrap_err(), &["only a log archive"]);
+    assert_says(&import(node, &file, &["--yes"]).unwrap_err(), &["need --undo-flush"]);
+}
+
+#[test]
+fn undo_covers_all_shards_from_the_nodes_and_from_the_archive() {
+    let dir = tempfile::tempdir().unwrap();
+    let [backups, archive] = ["b", "a"].map(|name| dir.path().join(name).display().to_string());
+    let sharded = Sharded::ready(2, 1, &["--backup-dir", &backups, "--archive", &archive]);
+    let node = &sharded.all.nodes[0];
+    let in_each = |line: &str| {
+        [0, 1].map(|shard| call(&mut sharded.resp(shard), &line.replace('k', &sharded.key(shard))))
+    };
+    wait_for("the first bases", || cli(&["archive", "status", &archive]).ok());
+    ["RPUSH k old", "FLUSHALL", "RPUSH k new"].into_iter().for_each(|line| drop(in_each(line)));
+    assert_eq!(undo_json(node, &["--yes"])["merged"], 2);
+    assert_eq!(in_each("LRANGE k 0 -1").map(words), ["old new"; 2]);
+    in_each("LPOP k");
+    wait_until("the uploads", || {
+        let found = cli(&["archive", "find", &archive, "--command=LPOP"]).unwrap_or_default();
+        found.matches("LPOP").count() == 2
+    });
+    assert_eq!(undo_json(node, &[&archive, "--yes"])["merged"], 2);
+}
