@@ -251,6 +251,8 @@ impl SessionState {
     pub const TRACKS_PREFIXES: u32 = 32;
     /// It sends invalidations to another connection, which must be on the same node.
     pub const REDIRECTS: u32 = 64;
+    /// It is in MONITOR mode, and its node shows the commands of all nodes.
+    pub const IS_MONITOR: u32 = 128;
 
     #[must_use]
     pub fn has(&self, flags: u32) -> bool {

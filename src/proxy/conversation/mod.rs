@@ -502,7 +502,10 @@ impl Conversation {
         }
         // Both connections of a redirect must be on one node, and new ones go to the best node.
         let has_redirect = self.session.has_redirect();
-        let is_subscriber = self.session.state().subscriptions > 0 && !has_redirect;
+        // A monitor stays as a subscriber does, because it would miss the commands during a move.
+        let state = self.session.state();
+        let is_subscriber =
+            (state.subscriptions > 0 || state.has(SessionState::IS_MONITOR)) && !has_redirect;
         let at_ms =
             self.plan.due_at_ms(is_subscriber, self.request.is_some() && !self.is_counting());
         at_ms.filter(|_| self.obstacle().is_none() || has_redirect)

@@ -208,6 +208,19 @@ fn subscriber_leaves_only_an_unfit_node_and_only_after_it_has_caught_up() {
 }
 
 #[test]
+fn monitor_leaves_only_an_unfit_node() {
+    let mut script = Script::new();
+    script.send("MONITOR");
+    script.answer("+OK|@state 0 128 0 0 0|@end 1|");
+    script.conversation.plan_move(Rank::Fit, 0);
+    script.now_ms = 5_000;
+    assert_eq!(script.action(), StreamAction::Keep);
+    script.conversation.plan_move(Rank::Unfit, 5_000);
+    script.now_ms = 9_000;
+    assert_eq!(script.action(), StreamAction::Close);
+}
+
+#[test]
 fn long_transaction_is_dropped_when_memory_is_short_and_then_cannot_move() {
     let mut script = Script::new();
     script.send(&format!("MULTI; SET k {}", "v".repeat(1_000)));

@@ -76,6 +76,7 @@ impl Session {
             (pushed.is_some(), SessionState::TRACKS_KEYS),
             (pushed.is_some_and(|it| it.is_broadcast), SessionState::TRACKS_PREFIXES),
             (mode.as_ref().is_some_and(|it| it.redirect != 0), SessionState::REDIRECTS),
+            (self.is_monitor, SessionState::IS_MONITOR),
         ];
         let user = self.login.caller().map(|caller| caller.name());
         let queue = (transaction.queued(), transaction.has_failed(), transaction.watched());
