@@ -130,6 +130,7 @@ fn archive_is_written_by_a_new_cluster_and_inherited_by_an_added_node() {
         format!("--resp-port {} --http-port {} --grpc-port {}", ports[0], ports[1], ports[2]);
     site.run(&format!("init --out out --local A {ports} --archive log")).unwrap();
     site.start("A");
+    wait_until("a base", || site.run("archive status log --config out/admin.toml").is_ok());
     site.put("saved");
     let find = "archive find log --key k --config out/admin.toml";
     wait_until("the upload", || site.run(find).is_ok());
