@@ -34,13 +34,16 @@ pub struct ImportArgs {
     #[arg(long = "match", value_name = "PATTERN")]
     #[arg(conflicts_with_all = ["follow", "replace_all_imports"])]
     patterns: Vec<OsString>,
-    /// Import only this database, and no function libraries. It may be repeated, and does not
-    /// apply to an AOF
+    /// Import only this database. It may be repeated.
+    ///
+    /// It leaves out the function libraries, and does not apply to an AOF
     #[arg(long = "db", value_name = "N", value_parser = database)]
     #[arg(conflicts_with_all = ["follow", "replace_all_imports"])]
     dbs: Vec<DbIndex>,
-    /// From a backup or an archive, add the missing elements to each hash, set, sorted set, list
-    /// and stream that exists in the cluster. What clients have written stays
+    /// Add the missing elements to the collections that exist in the cluster.
+    ///
+    /// It applies to the hashes, sets, sorted sets, lists and streams of a backup or an archive.
+    /// Everything that clients have written stays
     #[arg(long, conflicts_with_all = ["replace", "replace_all_imports", "verify"])]
     merge: bool,
     /// Overwrite keys and function libraries that exist in the cluster. Otherwise the import of a

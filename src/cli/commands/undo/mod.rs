@@ -31,15 +31,18 @@ const ATTEMPTS_MAX: usize = 5;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct UndoArgs {
-    /// Show the last FLUSHALL or FLUSHDB, and bring back the keys that it has removed, as with
-    /// --merge. The keys come from the nodes' backups, or from an archive given as the source
+    /// Bring back the keys that the last FLUSHALL or FLUSHDB has removed.
+    ///
+    /// It shows the flush first, and imports as with --merge. The keys come from the nodes'
+    /// backups, or from an archive that is given as the source
     #[arg(long, conflicts_with_all = ["to_time", "to_index", "follow"])]
     pub(super) undo_flush: bool,
-    /// With --undo-flush: undo the flush at this log index, instead of the last one
+    /// With --undo-flush: choose another flush by its log index
     #[arg(long, value_name = "INDEX")]
     flush: Option<Index>,
-    /// With --undo-flush: import without asking. Otherwise it asks on a terminal, and elsewhere
-    /// only shows what it would do
+    /// With --undo-flush: import without asking.
+    ///
+    /// Otherwise it asks on a terminal, and elsewhere only shows what it would do
     #[arg(long)]
     yes: bool,
 }

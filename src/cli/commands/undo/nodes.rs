@@ -72,7 +72,10 @@ pub(super) fn list_when_stored(
             return Ok(flushes);
         };
         progress.update(format_args!("waiting for the backup from before the {flush}"));
-        std::thread::sleep(POLL_INTERVAL);
+        block_on(async {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            Ok(())
+        })?;
     }
 }
 
