@@ -44,6 +44,21 @@ fn record_belongs_to_its_user_and_a_write_needs_an_id_and_a_cluster() {
 }
 
 #[test]
+fn monitor_omits_settled_writes_and_restored_sessions() {
+    let cluster = Cluster::ready(1, &[]);
+    let node = &cluster.nodes[0];
+    let id = node.status().unwrap()["cluster_id"].as_str().unwrap().to_owned();
+    let mut monitor = node.resp();
+    check(&mut monitor, "MONITOR -> OK");
+    speak(node, &id, &[("RUN 1 0 5 0 1", "INCR n")]);
+    let moved = [("RESTORE 1", "SELECT 0"), ("SETTLE 1 5 0 1", "INCR n"), ("RUN 1 0", "GET n")];
+    speak(node, &id, &moved);
+    for command in ["INCR", "QUIT", "GET"] {
+        assert_says(&receive(&mut monitor), command);
+    }
+}
+
+#[test]
 fn client_has_the_rights_of_its_login_and_can_be_killed() {
     let cluster = Cluster::ready(1, &[]);
     let (mut admin, proxy) = (cluster.nodes[0].resp(), cluster.proxy(&[]));

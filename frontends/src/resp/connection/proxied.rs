@@ -89,7 +89,10 @@ impl Connection<'_> {
                 Settled::Lost => return Ok(Flow::Close),
             }
         }
+        let client = self.context.client;
+        client.set_replaying(matches!(header, Header::Settle { .. } | Header::Restore { .. }));
         let (flow, dispatched) = self.run_prefix(header.commands(), wanted).await?;
+        client.set_replaying(false);
         if flow == Flow::Continue {
             let from = if let Header::Restore { from, .. } = header { from } else { None };
             self.place_messages(from).await?;

@@ -124,6 +124,8 @@ pub(crate) struct Client {
     /// Set once it has revoked its own subscriptions. It gets no further messages.
     is_muted: AtomicBool,
     is_proxied: AtomicBool,
+    /// Set while a proxy repeats commands that have already run on another connection.
+    is_replaying: AtomicBool,
     /// Set if a proxy must be told that its client is killed; see [`Client::dismiss`].
     is_dismissed: AtomicBool,
 }
@@ -260,6 +262,7 @@ impl Client {
             is_changing_users: AtomicBool::new(false),
             is_muted: AtomicBool::new(false),
             is_proxied: AtomicBool::new(false),
+            is_replaying: AtomicBool::new(false),
             is_dismissed: AtomicBool::new(false),
         }
     }
@@ -306,6 +309,14 @@ impl Client {
     #[inline]
     pub(crate) fn is_proxied(&self) -> bool {
         self.is_proxied.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_replaying(&self, is_replaying: bool) {
+        self.is_replaying.store(is_replaying, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.is_replaying.load(Ordering::Relaxed)
     }
 
     /// Announces a [`Client::kill`] that an operator wants. A proxy would take the end of the

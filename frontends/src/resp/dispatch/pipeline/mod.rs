@@ -324,7 +324,8 @@ impl PipelineBatch {
         let may_be_cut = context.client.is_proxied() && self.has_batch() && !is_in_first_batch;
         if self.holds_lines || may_be_cut {
             self.order.push(ReplySource::Monitor(Box::new(HeldLine::new(db, spec, words))));
-        } else {
+        } else if !context.client.is_replaying() {
+            // A replayed command was shown at this point by the node that first received it.
             Recorder(context).show(db, Words { spec, name: words[0], args: &words[1..] });
         }
     }
