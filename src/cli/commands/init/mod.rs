@@ -72,7 +72,7 @@ pub(crate) struct InitArgs {
     backup_key: Option<PathBuf>,
     /// Also keep a log archive in a new cluster, for a restore to any point in time:
     /// s3://BUCKET/PREFIX, or a directory that all nodes share. The key of the backups encrypts it
-    #[arg(long, value_name = "URL", conflicts_with = "new_password")]
+    #[arg(long, value_name = "URL", conflicts_with = "new_password", help_heading = "Archive")]
     archive: Option<Location>,
     /// Rehearse on this machine: all paths lie in DIR, HOST defaults to 127.0.0.1, and nodes that
     /// share an address get consecutive ports
