@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod aborts;
+mod activity;
 mod addresses;
 mod admin_commands;
 mod archiving;
@@ -80,6 +81,7 @@ mod slow_leader;
 mod stale_dns;
 mod stored_log;
 mod tls;
+mod top;
 mod tracking;
 mod upstash;
 mod users;

@@ -10,7 +10,8 @@ const PORTABLE: &str = "libc::SIGBUS libc::STDERR_FILENO libc::_exit libc::write
     rustix::process::Pid rustix::process::Resource rustix::process::Rlimit \
     rustix::process::Signal rustix::process::getrlimit rustix::process::kill_process \
     rustix::process::setrlimit rustix::process::geteuid rustix::process::getpgrp \
-    rustix::event::PollFd rustix::event::PollFlags rustix::event::poll rustix::termios::tcgetpgrp";
+    rustix::event::PollFd rustix::event::PollFlags rustix::event::poll \
+    rustix::termios::tcgetpgrp rustix::termios::tcgetwinsize";
 
 /// Text that only platform-specific code contains.
 const MARKERS: [&str; 4] = ["\"/proc", "\"/sys/", "\"/dev/shm", "target_os"];

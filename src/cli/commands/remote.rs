@@ -27,7 +27,8 @@ const HTTP_PORT: u16 = 8001;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Target {
     /// HTTP address of any node, such as `http://127.0.0.1:8001` (required, except by
-    /// `cluster status`). Of several comma-separated addresses, the first that is ready is used
+    /// `cluster status` and `top`). Of several comma-separated addresses, the first that is ready
+    /// is used
     #[arg(long, global = true, env = unless_empty("RAFTKV_ENDPOINT"), value_name = "URL,…")]
     endpoint: Vec<Endpoints>,
     /// Print the result, or the error, as JSON
@@ -91,23 +92,30 @@ impl Target {
         Self { endpoint: vec![nodes.clone()], ..self.clone() }
     }
 
+    /// Returns all nodes of `--endpoint`.
+    pub(crate) fn endpoints(&self) -> Result<Vec<Endpoint>, CodedError> {
+        let access = self.login.access()?;
+        let given = self.endpoint.iter().flat_map(|list| &list.0);
+        Ok(given.map(|node| node.clone().with_access(access.clone())).collect())
+    }
+
     /// Returns the node to call. If `--endpoint` has several, this blocks to probe them.
     pub(crate) fn endpoint(&self) -> Result<Endpoint, CodedError> {
         // Clap cannot require a flag that may precede its subcommand.
         let message = "--endpoint is required: give the HTTP address of any node, such as \
                        --endpoint http://127.0.0.1:8001, or set RAFTKV_ENDPOINT";
-        let given: Vec<_> = self.endpoint.iter().flat_map(|list| &list.0).collect();
-        let first = *given.first().ok_or_else(|| CodedError::usage(message))?;
-        let access = self.login.access()?;
-        if given.len() == 1 {
-            return Ok(first.clone().with_access(access));
+        if self.endpoint.is_empty() {
+            return Err(CodedError::usage(message));
         }
-        let nodes = given.into_iter().map(|node| node.clone().with_access(access.clone()));
+        let nodes = self.endpoints()?;
+        if let [only] = &nodes[..] {
+            return Ok(only.clone());
+        }
         // The caller may be inside a runtime, where no other can be started.
         let chosen = std::thread::scope(|scope| {
             let probe = || {
                 let runtime = runtime::start()?;
-                let chosen = runtime.block_on(choose(nodes.collect()));
+                let chosen = runtime.block_on(choose(nodes));
                 // The lookup of another node's name may still be under way.
                 runtime.shutdown_background();
                 chosen

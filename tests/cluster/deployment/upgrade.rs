@@ -141,6 +141,14 @@ fn proxy_of_the_latest_release_serves_through_the_upgrade_and_is_not_left_behind
 
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
+fn cluster_top_says_that_the_latest_release_is_too_old() {
+    let cluster = start(&[Release::latest().program()]);
+    let error = cluster.nodes[0].cli(&["cluster", "top"]).unwrap_err();
+    assert_says(&error, "'cluster top' needs release 0.2.0");
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
 fn latest_release_is_upgraded_and_rolled_back_under_load() {
     let release = Release::latest();
     // The sample data from directory format 8 on has JSON, search indexes and the cache.

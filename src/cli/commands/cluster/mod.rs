@@ -7,6 +7,7 @@ mod scope;
 mod set_members;
 mod status;
 mod switch_site;
+mod top;
 
 use std::time::Duration;
 
@@ -38,14 +39,20 @@ pub struct ClusterArgs {
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Action {
     /// Show each member's role, readiness, alarms, lag, version and addresses, and how many more
-    /// failures the cluster tolerates. Fails if there is no leader. Without --endpoint, it asks the
-    /// local node, by default at 127.0.0.1:8001
+    /// failures the cluster tolerates. Fails if there is no leader.
+    ///
+    /// Without --endpoint, it asks the local node, by default at 127.0.0.1:8001
     Status {
         /// Also fail if a member is unreachable or not ready, an alarm is raised, or the cluster
         /// tolerates fewer failures than its voters should
         #[arg(long)]
         check: bool,
     },
+    /// Show the busiest clients and keys, what fills the memory, and the slow log.
+    ///
+    /// It covers all nodes and shards. On a terminal, it refreshes until Ctrl-C. Into a pipe, and
+    /// with --json, it prints once. Without --endpoint, it asks the local node
+    Top(top::Top),
     /// Change the cluster's members to the given list. The command is safe to repeat.
     ///
     /// New nodes join as learners. After they have become voters, the command removes the members
@@ -124,6 +131,7 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
     crate::runtime::start()?.block_on(async {
         match args.action {
             Action::Status { check } => status::run(&args.target, args.shard, check).await,
+            Action::Top(top) => Box::pin(top.run(&args.target, args.shard)).await,
             Action::SetMembers { ref members, timeout } => {
                 let timeout = Duration::from_millis(timeout);
                 let changing = Box::pin(async {

@@ -64,7 +64,7 @@ pub(super) async fn run(target: &Target, shard: Option<u16>, is_check: bool) -> 
     let local = target.local_default();
     let mut result = Box::pin(report(local.as_ref().unwrap_or(target), shard, is_check)).await;
     if local.is_some() {
-        result = result.map_err(explain_local_failure);
+        result = result.map_err(|error| explain_local_failure(error, "status"));
     }
     let failure = result.as_mut().ok().and_then(|status| status.failure.take());
     output::finish(target.json, result.map(|status| status.report))?;
@@ -73,14 +73,14 @@ pub(super) async fn run(target: &Target, shard: Option<u16>, is_check: bool) -> 
 
 /// A node that `raftkv init` has set up listens on its own address, with TLS and a password. So a
 /// failure at the default address does not show that the node is down.
-fn explain_local_failure(error: anyhow::Error) -> anyhow::Error {
+pub(super) fn explain_local_failure(error: anyhow::Error, action: &str) -> anyhow::Error {
     let CodedError { code, message } = CodedError::of(&error);
     let cause = match error.downcast_ref() {
         Some(Error::Connect { node, .. }) => format!("nothing listens at the default, {node}"),
         _ => format!("asking the local node failed ({message})"),
     };
     let message = format!(
-        "no --endpoint is given, and {cause}; on a server, run 'sudo raftkv cluster status \
+        "no --endpoint is given, and {cause}; on a server, run 'sudo raftkv cluster {action} \
          --config /etc/raftkv/raftkv.toml'; elsewhere, give --config admin.toml or --endpoint"
     );
     CodedError { code, message }.into()
@@ -299,7 +299,7 @@ fn render(status: &ClusterStatus) -> String {
     text
 }
 
-fn render_table(mut table: Table) -> String {
+pub(super) fn render_table(mut table: Table) -> String {
     table.load_style(presets::NOTHING);
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
