@@ -24,6 +24,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "index.html": HTML,
     "style.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
+    "activity.js": SCRIPT,
     "api.js": SCRIPT,
     "bytes.js": SCRIPT,
     "diagram/code.json": "application/json",

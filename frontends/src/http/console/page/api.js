@@ -102,6 +102,15 @@ export async function callJson(path, body) {
 }
 
 /**
+ * Reads a route that waits for other nodes.
+ * @param {string} path
+ * @returns {Promise<any>}
+ */
+export async function callSlowJson(path) {
+  return (await send(path, undefined, false, false)).json();
+}
+
+/**
  * @param {object[]} views the cluster as each member sees it
  * @returns {Promise<any>}
  */

@@ -1,5 +1,6 @@
 // The console's entry point: login, navigation and theme.
 
+import { ActivityView } from "./activity.js";
 import { callJson, forgetCredentials, session, setCredentials } from "./api.js";
 import { showShards } from "./cluster/shards.js";
 import { verdict } from "./cluster/verdict.js";
@@ -77,6 +78,7 @@ async function start() {
     const views = {
       ...(playground && { Playground: { element: playground.playgroundView(nodes, ids, ended) } }),
       Cluster: { element: clusterView(nodes, ended) },
+      Activity: new ActivityView(ended),
       Raft: { element: logsCard(nodes, 24) },
       Keys: new KeysView(),
       Prompt: new PromptView(ended),

@@ -18,7 +18,7 @@ const POLL_INTERVAL_MS = 1000;
 export async function showShards(views, ended) {
   if (!sharding.map) return;
   const list = html("div", { class: "scroll", tabindex: 0 });
-  const covered = Object.entries(views).filter(([name]) => name !== "Course");
+  const covered = Object.entries(views).filter(([name]) => !["Activity", "Course"].includes(name));
   const notes = covered.map(([name, { element }]) => {
     const note = html("p", { class: "shard-note muted" });
     element.prepend(note);
