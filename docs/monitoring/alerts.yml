@@ -107,7 +107,7 @@ groups:
           severity: warning
         annotations:
           summary: "A tenth of log syncs on {{ $labels.instance }} take over {{ $value | humanizeDuration }}"
-          description: The disk is overloaded, throttled or failing.
+          description: The disk is overloaded, throttled or failing. Run raftkv cluster top to see who writes the most.
 
       - alert: RaftkvSlowCommits
         expr: histogram_quantile(0.9, rate(raftkv_commit_duration_seconds_bucket[5m])) > 0.25
@@ -116,7 +116,7 @@ groups:
           severity: warning
         annotations:
           summary: "A tenth of commits on {{ $labels.instance }} take over {{ $value | humanizeDuration }}"
-          description: Check the disks of a majority, the network between nodes, and SLOWLOG.
+          description: Run raftkv cluster top to see the load and the slow commands. Check the disks of a majority, and the network between nodes.
 
       # A full cache is healthy. A node of an older release reports no cache.
       - alert: RaftkvMemoryHigh
@@ -128,7 +128,7 @@ groups:
           severity: warning
         annotations:
           summary: "The data that {{ $labels.instance }} cannot evict uses {{ $value | humanizePercentage }} of maxmemory"
-          description: Delete keys, raise maxmemory, or declare a cache with cache-prefixes or cache-databases.
+          description: Run raftkv cluster top to see what fills the memory. Delete keys, raise maxmemory, or declare a cache with cache-prefixes or cache-databases.
 
       - alert: RaftkvOutOfMemory
         expr: raftkv_alarm{alarm="out_of_memory"} == 1
@@ -137,7 +137,7 @@ groups:
           severity: critical
         annotations:
           summary: "The data that {{ $labels.instance }} cannot evict exceeds maxmemory"
-          description: Writes that add data are refused. Delete keys or raise maxmemory.
+          description: Writes that add data are refused. Run raftkv cluster top to see what fills the memory. Delete keys or raise maxmemory.
 
       # Under a tenth of the disk is free, or too little for a log segment and a new snapshot.
       - alert: RaftkvDiskLow

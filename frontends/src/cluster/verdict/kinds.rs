@@ -20,7 +20,7 @@ const fn kind(codes: &'static str, risk: &'static str, next: &'static str) -> Ki
 }
 
 const READ_LOG: &str = "read the log of node NODE: journalctl -u raftkv";
-const INFO_MEMORY: &str = "see what uses the memory, in a Redis client: INFO memory";
+const SEE_MEMORY: &str = "see what fills the memory: raftkv cluster top --config admin.toml";
 const WAIT: &str = "wait, and then repeat: raftkv cluster status";
 
 /// A cause precedes its effects: a full disk comes before the quorum that it costs.
@@ -73,7 +73,7 @@ const KINDS: &[Kind] = &[
         "check the service on each missing voter: systemctl status raftkv",
     ),
     kind("no_leader commit_stalled leader_not_ready", "requests wait or fail", READ_LOG),
-    kind("out_of_memory", "writes that need memory are refused", INFO_MEMORY),
+    kind("out_of_memory", "writes that need memory are refused", SEE_MEMORY),
     kind(
         "long_script",
         "all writes wait for the script",
@@ -108,7 +108,7 @@ const KINDS: &[Kind] = &[
     kind(
         "memory_high learner_too_small",
         "the node may run out of memory, or fall behind",
-        INFO_MEMORY,
+        SEE_MEMORY,
     ),
     kind(
         "backup_failed archive_failed archive_gap archive_lagging",
@@ -138,7 +138,11 @@ const KINDS: &[Kind] = &[
         "after you have corrected a node: systemctl restart raftkv",
     ),
     kind("slow_disk", "writes that wait for this disk are slow", "on node NODE: iostat -x 1"),
-    kind("slow_cpu", "requests that wait for this node are slow", "on node NODE: top"),
+    kind(
+        "slow_cpu",
+        "requests that wait for this node are slow",
+        "see which clients cause the load: raftkv cluster top --config admin.toml",
+    ),
     kind(
         "slow_network",
         "requests through this node are slow",

@@ -91,16 +91,16 @@ fn doctor(monitor: &LatencyMonitor) -> String {
 fn advice(event: LatencyEvent) -> &'static str {
     match event {
         LatencyEvent::Command => {
-            "SLOWLOG GET lists the commands. A write waits for its commit, so look at the commit \
-             and fsync events of the leader first."
+            "Run 'raftkv cluster top' to see the slow commands and the busiest clients. A write \
+             waits for its commit, so also look at the commit and fsync events of the leader."
         }
         LatencyEvent::Commit => {
             "A majority was slow to store log entries. Check the fsync event on each node, and the \
-             network between them."
+             network between them. 'raftkv cluster top' shows who writes the most."
         }
         LatencyEvent::Fsync => {
             "The disk was slow to sync the log. Check for other writers on it, and for a throttled \
-             volume."
+             volume. 'raftkv cluster top' shows who writes the most."
         }
     }
 }

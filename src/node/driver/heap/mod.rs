@@ -95,7 +95,7 @@ impl Heap {
             let message = format!(
                 "high memory use: the process uses more than {CLEAR_PERCENT}% of the node's {} \
                  bytes, and may be killed; delete keys, lower maxmemory, or give the node more \
-                 memory (--node-memory)",
+                 memory (--node-memory). 'raftkv cluster top' shows what fills the memory",
                 self.shared.limits.node_memory_bytes()
             );
             Alarm::new("memory_high", None, message)

@@ -64,7 +64,8 @@ pub(super) fn check(keyspace: &Keyspace, health: &mut Health) {
             "out of memory: the data exceeds maxmemory ({limit} bytes), so writes that add \
              data are refused; delete keys, or raise the limit (--maxmemory, CONFIG SET). If \
              the workers of a full queue get OOM too, stop its producers, and raise the limit \
-             with 'CONFIG SET maxmemory SIZE' until the queue is empty"
+             with 'CONFIG SET maxmemory SIZE' until the queue is empty. 'raftkv cluster top' shows \
+             what fills the memory"
         );
         health.alarms.push(Alarm::new("out_of_memory", None, message));
     }

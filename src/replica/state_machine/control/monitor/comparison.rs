@@ -237,13 +237,16 @@ impl Deficit {
     pub(super) fn alarm(&self) -> Alarm {
         let (own, (other, other_us)) = (&self.own, self.other);
         let (code, subject, advice) = match self.cause {
-            Unfitness::SlowDisk => {
-                ("slow_disk", "slow disk: a sync takes", "the disk, and what else uses it")
-            }
+            Unfitness::SlowDisk => (
+                "slow_disk",
+                "slow disk: a sync takes",
+                "the disk, and what else uses it. 'raftkv cluster top' shows who writes the most",
+            ),
             Unfitness::SlowCpu => (
                 "slow_cpu",
                 "slow CPU: the process waits to run for",
-                "its CPU quota, and the other load on its machine",
+                "its CPU quota, the other load on its machine, and its clients in \
+                 'raftkv cluster top'",
             ),
             _ => (
                 "slow_network",
