@@ -37,9 +37,13 @@ pub use raftkv_storage::outcome::{Error, Unavailable};
 pub use backend::command_request::CommandRequest;
 pub use backend::{Observer, Pending, Routing, SessionCalls, barrier};
 pub use cluster::status::{Follower, Followers, Lease, PeerStatus, Status};
-pub use cluster::{Cluster, Member, Role, availability, shards, sites, successor, verdict};
+pub use cluster::{
+    Cluster, Member, Role, activity, availability, memory_profile, shards, sites, successor,
+    verdict,
+};
 pub use login::log_in_node;
 pub use resp::script_syntax;
 pub use services::{
-    access, console, disruptions, metrics, proxies, script_monitor, subscriptions, watchers,
+    access, console, disruptions, metrics, profilers, proxies, script_monitor, subscriptions,
+    watchers,
 };

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raftkv_storage::health::{AdminAction, Health, NotReady, SaveStatus};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::{Caller, Change};
+use raftkv_storage::keyspace::profile::{Cursor, Slice};
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::reshard::Request;
@@ -50,6 +51,10 @@ pub trait Admin: Send + Sync + 'static {
     /// Returns a member's own view of its state, or `None` if that member does not answer.
     fn inspect(&self, member: NodeId) -> Pending<'_, Option<NodeState>>;
 
+    /// Returns this node's keys for a step of the memory profiler. It needs no leader, and must not
+    /// wait for a running script.
+    fn profile_slice(&self, cursor: Cursor) -> Pending<'_, Slice>;
+
     /// Returns the leader's view of the members, or this node's if no leader answers.
     fn cluster_status(&self) -> Pending<'_, ClusterStatus>;
 
@@ -94,8 +99,8 @@ pub trait Admin: Send + Sync + 'static {
     /// of them can be reached.
     fn control_peer_clients(&self, words: Vec<Bytes>, needs_all: bool) -> Pending<'_, PeerOutcome>;
 
-    /// Sends a [query](super::SessionCalls::answer_query) to another member. Returns `None` within
-    /// a few seconds if the member is down, hangs, or runs a release without queries.
+    /// Sends a [query](super::SessionCalls::answer_query) to another node of any shard. Returns
+    /// `None` within a few seconds if the node is down, hangs, or runs a release without queries.
     fn query_member(&self, member: NodeId, words: Vec<Bytes>) -> Pending<'_, Option<Reply>>;
 
     /// As [`Admin::query_member`], for all other members at once.

@@ -9,11 +9,13 @@
 //! Each server takes the three as one [`Backend`]. They are trait objects, so that the frontends
 //! are compiled once rather than per store.
 
+pub(crate) mod activity;
 mod admin;
 pub mod barrier;
 pub(crate) mod command_request;
 mod flushes;
 pub(crate) mod placement;
+mod profile;
 pub(crate) mod readiness;
 mod services;
 mod site_state;

@@ -1,6 +1,8 @@
 //! Cluster topology as one node sees it: members, their client addresses and the leader.
 
+pub mod activity;
 pub mod availability;
+pub mod memory_profile;
 pub mod shards;
 pub mod sites;
 pub(crate) mod status;

@@ -22,6 +22,7 @@ use crate::backend::topology::Topology;
 use crate::backend::{Backend, Services, SessionCalls, Slot};
 use crate::services::access::Access;
 use crate::services::metrics::Metrics;
+use crate::services::metrics::activity::{KeyUse, Source};
 use crate::services::metrics::commands::CallStatus;
 use crate::services::metrics::slowlog::Words;
 
@@ -144,16 +145,41 @@ impl App {
         let Some(spec) = spec.filter(|_| has_run) else { return result };
         metrics.record_commands(duration, 1, !has_writes);
         let is_slow = metrics.slowlog.select(duration, [spec]).is_some();
-        if is_slow || metrics.monitors.is_on() {
+        if is_slow || metrics.monitors.is_on() || metrics.activity.is_on() {
             let target = uri.path_and_query().map_or("", |target| target.as_str());
             let words = Words { spec, name: spec.name.as_bytes(), args: &[target.as_bytes()] };
             let peer = requester.login.peer().map(|peer| peer.to_string()).unwrap_or_default();
             metrics.monitors.show(db, &peer, words);
+            if metrics.activity.is_on() {
+                let user = requester.login.caller().map_or(&[][..], |caller| caller.name());
+                let source = Source { address: &peer, user, ..Source::default() };
+                metrics.activity.record_command(source, spec.name, duration);
+            }
             if is_slow {
-                metrics.slowlog.add(words, 2, duration, &peer, "");
+                let entry = metrics.slowlog.add(words, 2, duration, &peer, "");
+                metrics.activity.record_slow(spec.name, &entry);
             }
         }
         result
+    }
+
+    /// Returns the start time for [`App::record_keys`], if the activity is being recorded.
+    #[inline]
+    pub(super) fn start_recording(&self) -> Option<Instant> {
+        self.metrics.activity.is_on().then(Instant::now)
+    }
+
+    /// Passes the keys of a request that has run to the activity recorder.
+    #[inline]
+    pub(super) fn record_keys<'a>(
+        &self,
+        started: Option<Instant>,
+        db: DbIndex,
+        keys: impl IntoIterator<Item = KeyUse<'a>>,
+    ) {
+        if let Some(started) = started {
+            self.metrics.activity.record_keys(db, keys, started.elapsed());
+        }
     }
 
     /// Waits for the end of CLIENT PAUSE. A stopping server does not wait for it.

@@ -11,7 +11,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::{OpenApi, ToSchema};
 
-use super::handlers::{admin, backup, command, kv, members, metrics, shard_map, status, txn};
+use super::handlers::{
+    activity, admin, backup, command, kv, members, metrics, shard_map, status, txn,
+};
 use super::message::error::Failure;
 use super::message::{body, response};
 use super::{schema, upstash, watch};
@@ -29,7 +31,7 @@ use super::{schema, upstash, watch};
         status::status, status::livez, status::readyz, metrics::metrics, index, document,
         members::status, members::join, members::remove, members::promote,
         members::transfer_leader, members::switch_site, admin::upgrade, admin::reset_clock,
-        admin::skip_entry,
+        admin::skip_entry, activity::activity,
         backup::backup, backup::flushes, backup::export, shard_map::list, members::site,
         members::promote_site,
     ),
@@ -191,6 +193,7 @@ pub(super) async fn index() -> Result<Response, Failure> {
         "GET /cluster/site",
         "POST /cluster/promote-site",
         "POST /cluster/skip-entry",
+        "GET /cluster/activity?window_ms=&limit=",
     ];
     let index = Index { name: "raftkv", version: env!("CARGO_PKG_VERSION"), routes };
     Ok(response::json(StatusCode::OK, body::text(&index)?))

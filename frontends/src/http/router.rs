@@ -24,7 +24,7 @@ use super::access::host;
 use super::access::origin::Initiator;
 use super::app::App;
 use super::console::{self, Mode};
-use super::handlers::{self, admin, backup, kv, members, metrics, status};
+use super::handlers::{self, activity, admin, backup, kv, members, metrics, status};
 use super::message::error::Failure;
 use super::message::params::Form;
 use super::message::{response, unsupported};
@@ -61,6 +61,7 @@ const ROUTES: &[Route] = &[
     ("/cluster/reset-clock", Needs::Admin, || post(admin::reset_clock)),
     ("/cluster/skip-entry", Needs::Admin, || post(admin::skip_entry)),
     ("/cluster/status", Needs::Command("cluster", &[b"nodes"]), || get(members::status)),
+    ("/cluster/activity", activity::NEEDS, || get(activity::activity)),
     ("/cluster/join", Needs::Admin, || post(members::join)),
     ("/cluster/remove", Needs::Admin, || post(members::remove)),
     ("/cluster/promote", Needs::Admin, || post(members::promote)),
@@ -71,6 +72,7 @@ const ROUTES: &[Route] = &[
     ("/cluster/promote-site", Needs::LocalAdmin, || post(members::promote_site)),
     ("/ui/api/session", Needs::Login, || get(handlers::console::session)),
     ("/ui/api/node", Needs::Command("info", &[]), || get(handlers::console::node)),
+    ("/ui/api/activity", activity::NEEDS, || get(activity::activity)),
     ("/ui/api/verdict", Needs::Command("info", &[]), || post(handlers::console::verdict)),
     ("/ui/api/commands", Needs::Data, || post(handlers::console::commands)),
     ("/ui/api/keys", Needs::RoutedData, || post(handlers::console_keys::list)),

@@ -330,7 +330,8 @@ async fn the_index_lists_the_routes() {
             r#""GET /backup/flushes","#,
             r#""GET /export","GET /watch?prefix=&key=&after=","POST /txn","POST /command","#,
             r#""GET /openapi.json","GET /shards","POST /cluster/switch-site","#,
-            r#""GET /cluster/site","POST /cluster/promote-site","POST /cluster/skip-entry"]}}"#
+            r#""GET /cluster/site","POST /cluster/promote-site","POST /cluster/skip-entry","#,
+            r#""GET /cluster/activity?window_ms=&limit="]}}"#
         ),
         env!("CARGO_PKG_VERSION")
     );

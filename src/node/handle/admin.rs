@@ -20,7 +20,7 @@ use raftkv_frontends::{AdminAction, Error, barrier};
 use raftkv_proto::admin::v1 as proto;
 use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{ClusterId, NodeId};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
@@ -102,12 +102,13 @@ pub(super) async fn inspect(store: &dyn Store, channel: Channel) -> Option<NodeS
 
 /// Sends a query to the member at the other end of `channel`.
 pub(super) async fn query(
-    store: &dyn Store,
+    cluster: Option<ClusterId>,
     channel: Channel,
     member: NodeId,
     words: Vec<Bytes>,
 ) -> Option<Reply> {
-    let request = QueryRequest { cluster: cluster_id(store), member: member.to_string(), words };
+    let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
+    let request = QueryRequest { cluster, member: member.to_string(), words };
     let mut client = AdminClient::new(channel).max_decoding_message_size(QUERY_REPLY_BYTES_MAX);
     decode_result(client.query(request).await).ok()
 }

@@ -1,16 +1,18 @@
 //! Fetches other members' states for the console (`Inspect` in `proto/admin.proto`).
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use raftkv_frontends::backend::Store;
 use raftkv_frontends::console::NodeState;
+use raftkv_frontends::shards::Group;
 use raftkv_storage::types::NodeId;
 use raftkv_types::small_map::SmallMap;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::admin;
+use crate::peers::contacts::endpoint;
 use crate::shared::NodeShared;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,11 +39,14 @@ impl Inspector {
         state
     }
 
-    /// Returns the connection to a member, which opens on first use.
+    /// Returns the connection to a member or to a node of another shard, which opens on first use.
     pub(super) fn channel(&self, shared: &NodeShared, id: NodeId) -> Option<Channel> {
         let mut endpoints = shared.contacts.borrow().endpoints();
-        self.channels().retain(|id, _| endpoints.contains_key(id));
-        let connector = shared.connector(id, endpoints.remove(&id)?, TIMEOUT);
+        let is_known = |id| endpoints.contains_key(&id) || other_group(shared, id).is_some();
+        self.channels().retain(|id, _| is_known(*id));
+        let in_other_shard = || endpoint(other_group(shared, id)?.grpc.get(&id)?);
+        let at = endpoints.remove(&id).or_else(in_other_shard)?;
+        let connector = shared.connector(id, at, TIMEOUT);
         Some(self.channels().get_or_insert_with(id, || connector.new_channel()).clone())
     }
 
@@ -56,4 +61,10 @@ impl Inspector {
     fn channels(&self) -> MutexGuard<'_, SmallMap<NodeId, Channel>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the group of a node that belongs to another shard.
+pub(super) fn other_group(shared: &NodeShared, id: NodeId) -> Option<Arc<Group>> {
+    let shards = shared.shards.as_ref()?;
+    shards.group(shards.other_shard_of(id)?.index())
 }

@@ -13,12 +13,14 @@ use raftkv_types::small_map::SmallMap;
 use tokio::time::{Instant, timeout};
 
 use super::admin;
-use super::inspect::Inspector;
+use super::inspect::{Inspector, other_group};
 use crate::shared::NodeShared;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a member is not asked after a timeout, so that a series of queries waits only once.
+/// For this long after a timeout, a member gets only [`SHORT_TIMEOUT`]. So a series of queries does
+/// not wait long for a member that hangs, and still reaches one that has recovered.
 const BACKOFF: Duration = Duration::from_secs(2);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Sends queries on the connections that the console's calls also use.
 #[derive(Debug)]
@@ -41,23 +43,26 @@ impl Queries {
         id: NodeId,
         words: &[Bytes],
     ) -> Option<Reply> {
-        if self.recent_timeouts().contains_key(&id) {
-            return None;
-        }
+        let has_timed_out = self.recent_timeouts().contains_key(&id);
+        let own_cluster = store.cluster().borrow().cluster;
+        let cluster = other_group(shared, id).map_or(own_cluster, |group| group.cluster.cluster);
         let attempts = async {
             // An open connection may date from before the member's restart.
             for _ in 0..=u8::from(self.connections.is_connected(id)) {
                 let channel = self.connections.channel(shared, id)?;
-                if let Some(reply) = admin::query(store, channel, id, words.to_vec()).await {
+                if let Some(reply) = admin::query(cluster, channel, id, words.to_vec()).await {
                     return Some(reply);
                 }
                 self.connections.disconnect(id);
             }
             None
         };
-        timeout(TIMEOUT, attempts).await.unwrap_or_else(|_| {
+        let limit = if has_timed_out { SHORT_TIMEOUT } else { TIMEOUT };
+        timeout(limit, attempts).await.unwrap_or_else(|_| {
             self.connections.disconnect(id);
-            self.recent_timeouts().insert(id, Instant::now());
+            if !has_timed_out {
+                self.recent_timeouts().insert(id, Instant::now());
+            }
             None
         })
     }

@@ -54,7 +54,7 @@ fn message_from_c(path: &str) -> Option<Vec<u8>> {
         "PollMap" | "Share" => field(1, &field(1, b"C")),
         "GetUsers" | "ChangeUsers" | "RefreshUsers" | "Relay" => field(1, &field(1, b"C")),
         "Administer" | "ChangeMembers" | "GetStatus" | "GetResharding" | "Inspect" => return None,
-        "ControlClients" | "GetPause" => return None,
+        "ControlClients" | "GetPause" | "Query" => return None,
         _ => panic!("{path} is new: check its sender with Identity, and add its message here"),
     })
 }

@@ -105,7 +105,7 @@ fn assert_routes_are_closed(node: &Node) {
             );
             let is_admin = ["/backup", "/backup/flushes", "/export", "/import"].contains(&&*path)
                 || path.starts_with("/cluster/")
-                    && !["/cluster/status", "/cluster/site"].contains(&&*path);
+                    && !["/cluster/status", "/cluster/site", "/cluster/activity"].contains(&&*path);
             assert_eq!(app == 403, is_admin, "{line}");
         }
     }

@@ -27,7 +27,7 @@ const DIAGNOSTIC: &str = "acl|cat acl|genpass acl|whoami asking client|caching c
 
 /// The routes that may succeed without a quorum.
 const DIAGNOSTIC_ROUTES: &str = "/ /openapi.json /status /metrics /livez /cluster/status \
-    /cluster/site /shards /ui/api/session /ui/api/node";
+    /cluster/activity /cluster/site /shards /ui/api/session /ui/api/node /ui/api/activity";
 
 fn is_diagnostic(spec: &Spec) -> bool {
     let mut names = DIAGNOSTIC.split(' ');

@@ -28,6 +28,7 @@ use crate::http::message::error::Failure;
 use crate::http::message::params::{self, Form};
 use crate::http::message::{response, unsupported};
 use crate::http::{schema, shards};
+use crate::services::metrics::activity::KeyUse;
 
 /// The default page size, in keys.
 const PAGE_KEYS: u64 = 100;
@@ -106,7 +107,9 @@ pub(crate) async fn put(
         false => Ok(http::put_if(&own_key, &value, ttl_ms, &versions)),
     };
     let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
+    let started = app.start_recording();
     let replies = app.execute(requester, db, keyed(batch, idempotency), &head.uri).await?;
+    app.record_keys(started, db, [KeyUse { name: &key, is_write: true }]);
     let read = if is_document { documents::read_put } else { commands::read_put };
     let version = read(&replies)?;
     Ok(tagged(written(key, put, version, &app.budget).await?, version))
@@ -205,6 +208,7 @@ pub(crate) async fn get(
     let [db, path] = params::query(uri, ["db", "path"])?;
     let db = params::database(db.as_deref())?;
     let conditions = Preconditions::parse(headers)?;
+    let started = app.start_recording();
     let mut replies = Vec::new();
     if path.is_none() {
         replies = app.execute(requester, db, http::get(&key), uri).await?;
@@ -214,6 +218,7 @@ pub(crate) async fn get(
         let read = documents::read(app, requester, (db, &key), path.as_deref(), uri);
         replies = Box::pin(read).await?;
     }
+    app.record_keys(started, db, [KeyUse { name: &key, is_write: false }]);
     let Some(found) = commands::read_get(&replies)? else { return Err(Failure::NotFound(key)) };
     let Some(value) = found.value else { return Err(Failure::WrongType) };
     if !conditions.admit(found.version) {
@@ -269,7 +274,10 @@ pub(crate) async fn delete(
     }
     let idempotency = Idempotency::of(requester, &head, &[]).await?;
     let batch = keyed(http::delete_if(&key, &conditions.versions()), idempotency);
-    let deleted = commands::read_delete(&app.execute(requester, db, batch, uri).await?)?;
+    let started = app.start_recording();
+    let replies = app.execute(requester, db, batch, uri).await?;
+    app.record_keys(started, db, [KeyUse { name: &key, is_write: true }]);
+    let deleted = commands::read_delete(&replies)?;
     Ok(response::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
 }
 

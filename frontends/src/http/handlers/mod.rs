@@ -1,5 +1,6 @@
 //! HTTP request handlers: keys, node status, administration and the console.
 
+pub(super) mod activity;
 pub(super) mod admin;
 pub(super) mod backup;
 pub(super) mod command;

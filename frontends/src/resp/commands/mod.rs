@@ -18,6 +18,7 @@ mod cursor;
 mod failover;
 pub(super) mod hello;
 pub(super) mod help;
+mod hotkeys;
 pub(super) mod info;
 mod latency;
 mod monitor;
@@ -93,6 +94,10 @@ pub(super) async fn run(
         }
         "slowlog" if covers_cluster(session, shared, client) => {
             Box::pin(slowlog::run_on_all(shared, client, subcommand, args)).await
+        }
+        "hotkeys" => {
+            let covers_cluster = covers_cluster(session, shared, client);
+            Box::pin(hotkeys::run(shared, client, covers_cluster, subcommand, &args[1..])).await
         }
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
         "role" => info::role(shared, client).await,

@@ -99,7 +99,12 @@ pub(super) async fn run(
     let dedup_id = match prepared {
         Ok(dedup_id) => dedup_id,
         Err(error) => {
-            Recorder(context).record(words, CallStatus::of_error(&error), Duration::ZERO);
+            Recorder(context).record(
+                session.db,
+                words,
+                CallStatus::of_error(&error),
+                Duration::ZERO,
+            );
             return Ok(Some(executor.error_reply(&error, slot)));
         }
     };
@@ -108,7 +113,7 @@ pub(super) async fn run(
     let is_write = call.spec.is_write();
     executor.refresh_cluster();
     if let Err(error) = executor.admit(sink, (is_write, || is_write), true).await {
-        Recorder(context).record(words, CallStatus::of_error(&error), Duration::ZERO);
+        Recorder(context).record(session.db, words, CallStatus::of_error(&error), Duration::ZERO);
         return Ok((!sink.is_at_eof()).then(|| executor.error_reply(&error, slot)));
     }
     let call_bytes = call.memory_bytes();
@@ -143,7 +148,12 @@ pub(super) async fn run(
     if status.is_none() {
         session.login.note_replies(std::slice::from_ref(&reply));
     }
-    Recorder(context).record(words, status.unwrap_or_else(|| CallStatus::of(&reply)), duration);
+    Recorder(context).record(
+        session.db,
+        words,
+        status.unwrap_or_else(|| CallStatus::of(&reply)),
+        duration,
+    );
     if has_blocked {
         Box::pin(shared.runtimes.pace()).await;
     }

@@ -199,7 +199,7 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
             Err(error) => executor.error_reply(error, deferred.slot),
         };
         let submitted = submitter.share_submitted();
-        Recorder(*context).record_shared(words, CallStatus::of(&reply), submitted);
+        Recorder(*context).record_shared(deferred.db, words, CallStatus::of(&reply), submitted);
         reply
     }
 
@@ -225,7 +225,12 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
             }
         };
         if let Some((status, reply)) = attempt {
-            Recorder(*context).record_shared(words, status, submitter.share_submitted());
+            Recorder(*context).record_shared(
+                deferred.db,
+                words,
+                status,
+                submitter.share_submitted(),
+            );
             return Ok(reply);
         }
         sink.release_replies().await;
@@ -262,7 +267,7 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
             };
             let duration = started.elapsed();
             self.executor.note_wait(duration);
-            Recorder(context).record(words, CallStatus::of(&reply), duration);
+            Recorder(context).record(deferred.db, words, CallStatus::of(&reply), duration);
             reply
         };
         self.session.transaction = transaction;

@@ -106,7 +106,12 @@ impl Joiner<'_, '_> {
         }
         let ended = match gate.authorize_queue(session, sink).await {
             Ok(()) => session.transaction.end().inspect_err(|_| {
-                Recorder(*context).record(call.words(spec), CallStatus::Failed, Duration::ZERO);
+                Recorder(*context).record(
+                    session.db,
+                    call.words(spec),
+                    CallStatus::Failed,
+                    Duration::ZERO,
+                );
                 pipeline.show(*context, session.db, call);
             }),
             Err(Failure::Command(error)) => {

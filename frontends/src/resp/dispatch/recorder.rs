@@ -8,6 +8,7 @@ use raftkv_storage::keyspace::waits::Call;
 
 use super::context::ClientContext;
 use super::reparse::reparse;
+use crate::services::metrics::activity::{KEYS_MAX, KeyUse, Source};
 use crate::services::metrics::commands::{CallStatus, Timing};
 use crate::services::metrics::slowlog::{WORDS_MAX, Words};
 
@@ -36,6 +37,7 @@ pub(super) struct Finished<'a> {
     /// The command or subcommand.
     pub(super) spec: &'static Spec,
     pub(super) status: CallStatus,
+    pub(super) db: DbIndex,
     /// The input from the start of its request.
     pub(super) request: &'a [u8],
 }
@@ -79,22 +81,37 @@ impl Recorder<'_> {
     }
 
     /// Records a command that has run on its own.
-    pub(super) fn record(self, words: Words<'_>, status: CallStatus, duration: Duration) {
+    pub(super) fn record(
+        self,
+        db: DbIndex,
+        words: Words<'_>,
+        status: CallStatus,
+        duration: Duration,
+    ) {
         let duration = if words.spec.waits() { Duration::ZERO } else { duration };
         // Otherwise an agent that polls a distant or hung member's slow log would fill this one.
         let peer_wait = self.0.client.take_peer_wait();
         let duration = peer_wait.map_or(duration, |wait| duration.saturating_sub(wait));
-        self.record_shared(words, status, Submitted { duration, ..Submitted::default() });
+        self.record_shared(db, words, status, Submitted { duration, ..Submitted::default() });
     }
 
     /// Records a command whose call of the store may have served others too.
-    pub(super) fn record_shared(self, words: Words<'_>, status: CallStatus, submitted: Submitted) {
+    pub(super) fn record_shared(
+        self,
+        db: DbIndex,
+        words: Words<'_>,
+        status: CallStatus,
+        submitted: Submitted,
+    ) {
         let (metrics, spec, duration) = (&self.0.shared.metrics, words.spec, submitted.duration);
         metrics.commands.record(spec, status, 1, submitted.timing(1));
         if status == CallStatus::Rejected {
             return;
         }
         metrics.record_commands(duration, 1, false);
+        if metrics.activity.is_on() {
+            self.record_activity(db, words, submitted.timing(1));
+        }
         let slow = metrics.slowlog.select(duration, [spec]).filter(|_| !submitted.is_repeat);
         if slow.is_some_and(|mut slow| slow.takes(spec)) {
             self.log_slow(words, words.args.len() + 1, duration);
@@ -126,6 +143,9 @@ impl Recorder<'_> {
             return;
         }
         metrics.record_commands(duration, executed, is_read);
+        if metrics.activity.is_on() {
+            commands.clone().for_each(|command| self.record_request_activity(command, timing));
+        }
         if let Some(mut slow) = metrics.slowlog.select(duration, commands.clone().map(|it| it.spec))
         {
             for command in commands.filter(|command| slow.takes(command.spec)) {
@@ -134,11 +154,47 @@ impl Recorder<'_> {
         }
     }
 
+    /// Passes a command that has run to the activity recorder.
+    #[cold]
+    pub(super) fn record_activity(self, db: DbIndex, words: Words<'_>, timing: Timing) {
+        let (ClientContext { shared, client }, Words { spec, args, .. }) = (self.0, words);
+        // The time of EXEC is that of its commands, which are recorded too.
+        let time = if spec.ends_transaction() { Duration::ZERO } else { timing.share() };
+        let may_write = spec.is_write() || spec.is_scripting();
+        let keys = spec.flagged_keys(args).filter(|(_, flags)| *flags != "not_key");
+        let keys = keys.filter_map(|(at, flags)| {
+            Some(KeyUse { name: args.get(at)?, is_write: may_write && !flags.contains("RO") })
+        });
+        shared.metrics.activity.record_keys(db, keys, time);
+        let info = client.info();
+        let source = Source {
+            id: if info.is_direct { 0 } else { client.id },
+            address: &client.peer,
+            name: &info.name,
+            user: info.user(),
+            library: [&info.library, &info.library_version],
+        };
+        shared.metrics.activity.record_command(source, spec.name, time);
+    }
+
+    #[cold]
+    fn record_request_activity(self, command: Finished<'_>, timing: Timing) {
+        let Finished { spec, status, db, request } = command;
+        if status != CallStatus::Rejected {
+            reparse(request, KEYS_MAX, |words, _| {
+                if let Some((name, args)) = words.split_first() {
+                    self.record_activity(db, Words { spec, name, args }, timing);
+                }
+            });
+        }
+    }
+
     /// Adds an entry to the slow log. `count` is the number of words that the client has sent.
     pub(super) fn log_slow(self, words: Words<'_>, count: usize, duration: Duration) {
         let ClientContext { shared, client } = self.0;
         let name = client.info().name.clone();
-        shared.metrics.slowlog.add(words, count, duration, &client.peer, &name);
+        let entry = shared.metrics.slowlog.add(words, count, duration, &client.peer, &name);
+        shared.metrics.activity.record_slow(words.spec.name, &entry);
     }
 
     #[cold]

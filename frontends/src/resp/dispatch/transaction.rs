@@ -135,7 +135,7 @@ pub(super) async fn reply(
     let (queue, mut replies) = match committed {
         Ok(committed) => committed,
         Err((reply, status)) => {
-            recorder.record_shared(exec, status, submitted);
+            recorder.record_shared(session.db, exec, status, submitted);
             if status != CallStatus::Rejected {
                 recorder.show(session.db, exec);
             }
@@ -143,7 +143,7 @@ pub(super) async fn reply(
             return sink.send(reply, session.protocol, is_silent).await.map(|()| true);
         }
     };
-    recorder.record_shared(exec, CallStatus::Done, submitted);
+    recorder.record_shared(session.db, exec, CallStatus::Done, submitted);
     let mut batch = BatchRecorder::new(context, submitted, queue, replies.len());
     if !is_silent {
         sink.begin_array(queue.len());
@@ -223,13 +223,17 @@ impl<'a> BatchRecorder<'a> {
         }
         let is_slow =
             started.is_none() && self.slow.as_mut().is_some_and(|it| it.takes(queued.spec));
-        if started.is_none() && !is_slow && !metrics.monitors.is_on() {
+        let is_watched = started.is_none() && metrics.activity.is_on();
+        if started.is_none() && !is_slow && !is_watched && !metrics.monitors.is_on() {
             return;
         }
         let words = Words { spec, name: &queued.spelling.apply(queued.spec), args };
         recorder.show(db, words);
+        if is_watched {
+            recorder.record_activity(db, words, self.timing);
+        }
         if let Some(started) = started {
-            recorder.record(words, status, started.elapsed());
+            recorder.record(db, words, status, started.elapsed());
         } else if is_slow {
             recorder.log_slow(words, args.len() + 1, duration);
         }

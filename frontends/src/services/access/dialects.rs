@@ -18,7 +18,7 @@ const MODULES: &str = "_ft bf cf cms ft json search tdigest timeseries topk ts";
 const FOREIGN_COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
     arlastitems arlen armget armset arnext arop arring arscan arseek arset client|import-source \
     cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations cluster|migrateslots \
-    clusterscan commandlog hotkeys vadd vcard vdim vemb vgetattr vinfo vismember vlinks \
+    clusterscan commandlog vadd vcard vdim vemb vgetattr vinfo vismember vlinks \
     vrandmember vrange vrem vsetattr vsim";
 
 /// Parses rules as [`Rules::parse`] does, and also those of the other servers.

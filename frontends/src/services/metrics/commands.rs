@@ -57,6 +57,11 @@ impl Timing {
         let ns = histogram::nanoseconds(duration);
         Self { duration, share_ns: if commands > 1 { ns / commands as u64 } else { ns } }
     }
+
+    /// Returns the command's part of the duration.
+    pub(crate) fn share(self) -> Duration {
+        Duration::from_nanos(self.share_ns)
+    }
 }
 
 #[derive(Debug, Default)]

@@ -8,6 +8,7 @@
 //! A command's *duration* is the time that its batch spends in the store, measured on the node that
 //! the client is connected to. `docs/reference/metrics.md` has the details.
 
+pub(crate) mod activity;
 pub(crate) mod commands;
 mod counter;
 mod defences;
@@ -23,6 +24,7 @@ use std::time::{Duration, SystemTime};
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::{DbIndex, Lookups};
 
+use activity::ActivityRecorder;
 use commands::CommandStats;
 use histogram::Histogram;
 use latency::{LatencyEvent, LatencyMonitor};
@@ -97,6 +99,7 @@ pub struct Metrics {
     pub(crate) latency: LatencyMonitor,
     pub(crate) slowlog: SlowLog,
     pub(crate) monitors: MonitorFeed,
+    pub(crate) activity: ActivityRecorder,
     fsync: Histogram,
     commit: Histogram,
     /// Commands count in only one of these two, which halves the cost of a read.
@@ -159,6 +162,7 @@ impl Default for Metrics {
             latency: LatencyMonitor::default(),
             slowlog: SlowLog::default(),
             monitors: MonitorFeed::default(),
+            activity: ActivityRecorder::default(),
             fsync: Histogram::new(histogram::REQUEST_BOUNDS_NS),
             commit: Histogram::new(histogram::REQUEST_BOUNDS_NS),
             read: Histogram::new(histogram::REQUEST_BOUNDS_NS),

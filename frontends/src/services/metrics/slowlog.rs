@@ -34,6 +34,10 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    pub(crate) fn unix_ms(&self) -> u64 {
+        (ORDER_EPOCH + Duration::from_micros(self.order_us)).as_millis() as u64
+    }
+
     fn bytes(&self) -> usize {
         let texts = self.words.iter().chain([&self.peer, &self.client_name]);
         size_of::<Self>() + texts.map(|text| size_of::<Bytes>() + text.len()).sum::<usize>()
@@ -126,7 +130,7 @@ impl SlowLog {
         })
     }
 
-    /// Adds an entry. `words` may stop after [`WORDS_MAX`] of the command's `count` words.
+    /// Adds and returns an entry. `words` may stop after [`WORDS_MAX`] of the command's `count` words.
     pub(crate) fn add(
         &self,
         words: Words<'_>,
@@ -134,7 +138,7 @@ impl SlowLog {
         duration: Duration,
         peer: &str,
         client_name: &str,
-    ) {
+    ) -> Arc<Entry> {
         let kept = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
         let mut words: Vec<Bytes> = words.redacted().take(kept).map(shorten).collect();
         if kept < count {
@@ -146,11 +150,12 @@ impl SlowLog {
         let log = &mut *self.lock();
         let order_us = log.entries.front().map_or(0, |last| last.order_us + 1).max(now_us as u64);
         let (id, unix_s) = (self.added.total(), unix_s(now));
-        let entry = Entry { id, unix_s, order_us, duration, words, peer, client_name };
+        let entry = Arc::new(Entry { id, unix_s, order_us, duration, words, peer, client_name });
         self.added.add(1);
         log.bytes += entry.bytes();
-        log.entries.push_front(Arc::new(entry));
+        log.entries.push_front(Arc::clone(&entry));
         log.trim(log.capacity);
+        entry
     }
 
     /// Returns up to `count` entries, newest first.
@@ -247,7 +252,7 @@ mod tests {
         log.set_capacity(usize::MAX);
         let args = [&[0; WORD_BYTES_MAX][..]; WORDS_MAX - 1];
         let words = Words { spec: lookup(b"del").unwrap(), name: b"del", args: &args };
-        (0..10_000).for_each(|_| log.add(words, WORDS_MAX, Duration::ZERO, "", ""));
+        (0..10_000).for_each(|_| drop(log.add(words, WORDS_MAX, Duration::ZERO, "", "")));
         assert!((1_000..BYTES_MAX / 4_096).contains(&log.len()), "{}", log.len());
         assert_eq!(log.newest(1)[0].id, 9_999);
     }

@@ -61,6 +61,7 @@ pub(super) const SPECS: &[Spec] = &[
         .secrets(is_hello_secret)
         .with(BEFORE_LOGIN)
         .doc("connection", "6.0.0"),
+    Spec::session("hotkeys", -2).doc("server", "8.6.0").contains(HOTKEYS),
     Spec::session("info", -1)
         .with(&[F::LOADING, F::STALE, F::CAT_DANGEROUS])
         .doc("server", "1.0.0")
@@ -376,6 +377,22 @@ const MODULE: &[Spec] = &[
         .doc("server", "4.0.0")
         .tips(&["nondeterministic_output_order"]),
 ];
+
+const HOTKEYS: &[Spec] = &[
+    hotkeys("hotkeys|get", 2).reveals_data().tips(&[
+        "nondeterministic_output",
+        "request_policy:special",
+        "response_policy:special",
+    ]),
+    Spec::session("hotkeys|help", 2).with(&[F::LOADING, F::STALE]).doc("server", "8.6.1"),
+    hotkeys("hotkeys|reset", 2).effect(E::Server).tips(&["request_policy:special"]),
+    hotkeys("hotkeys|start", -2).effect(E::Server).tips(&["request_policy:special"]),
+    hotkeys("hotkeys|stop", 2).effect(E::Server).tips(&["request_policy:special"]),
+];
+
+const fn hotkeys(name: &'static str, arity: i16) -> Spec {
+    Spec::session(name, arity).with(&[F::ADMIN, F::NOSCRIPT]).doc("server", "8.6.0")
+}
 
 const SLOWLOG: &[Spec] = &[
     slowlog("slowlog|get", -2)

@@ -22,6 +22,7 @@ use crate::http::message::error::Failure;
 use crate::http::message::params::{self, Form};
 use crate::http::message::{body, response};
 use crate::http::{schema, shards};
+use crate::services::metrics::activity::KeyUse;
 use results::{Results, Values};
 
 /// Run a transaction
@@ -66,7 +67,13 @@ pub(crate) async fn transaction(
         true => Idempotency::of(&requester, &head, &received.bytes).await?,
         false => None,
     };
+    let started = app.start_recording();
     let replies = app.execute(&requester, db, keyed(batch, idempotency), &head.uri).await?;
+    let keys = steps.iter().map(|step| {
+        let is_write = matches!(step.action, txn::Action::Put(..) | txn::Action::Delete(_));
+        KeyUse { name: &step.key, is_write }
+    });
+    app.record_keys(started, db, keys);
     match commands::one(&replies)? {
         reply if *reply == READS_TOO_LARGE => Err(reads_too_large()),
         reply => respond(&app, steps, txn::outcome(reply).ok_or(UNEXPECTED_REPLY)?).await,

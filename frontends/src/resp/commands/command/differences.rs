@@ -11,7 +11,7 @@ use crate::services::access::is_foreign_command;
 const TEXT: &str = include_str!("differences.txt");
 
 /// The unsupported commands that Redis refuses in scripts.
-const ABSENT_NOSCRIPT: &str = "bgrewriteaof cluster|reset debug hotkeys module replicaof slaveof";
+const ABSENT_NOSCRIPT: &str = "bgrewriteaof cluster|reset debug module replicaof slaveof";
 
 static ABSENT: LazyLock<Vec<Remark>> = LazyLock::new(|| all().absent);
 

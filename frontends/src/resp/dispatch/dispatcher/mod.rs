@@ -505,7 +505,12 @@ impl<'a> Dispatcher<'a> {
         duration: Duration,
     ) {
         self.executor.note_wait(duration);
-        self.recorder().record(call.words(call.command.resolved), status, duration);
+        self.recorder().record(
+            self.session.db,
+            call.words(call.command.resolved),
+            status,
+            duration,
+        );
         pipeline.show(self.context, self.session.db, call);
     }
 

@@ -323,6 +323,7 @@ impl PipelineBatch {
         let count = result.map_or_else(|_| batched.clone().count(), <[Reply]>::len);
         let commands = batched.map(|(batched, at)| Finished {
             spec: batched.spec,
+            db: batched.db,
             status: result.map_or_else(CallStatus::of_error, |all| CallStatus::of(&all[at])),
             request: &input[batched.start..],
         });
@@ -358,7 +359,7 @@ async fn reply_to_failed(
     let result = executor.read_despite_refusal(sink, read).await;
     let reply = result.map(|mut replies| replies.pop().expect("the store must reply to a command"));
     let status = reply.as_ref().map_or_else(CallStatus::of_error, CallStatus::of);
-    let finished = std::iter::once(Finished { spec, status, request });
+    let finished = std::iter::once(Finished { spec, status, db, request });
     Recorder(context).record_batch(executor.take_submitted(), 1, finished);
     reply.unwrap_or_else(|error| executor.error_reply(&error, slot))
 }
