@@ -18,6 +18,7 @@ use crate::services::access::{Access, AclLog};
 use crate::services::console::Tunnel;
 use crate::services::disruptions::Disruptions;
 use crate::services::metrics::Metrics;
+use crate::services::profilers::Profilers;
 use crate::services::proxies::Proxies;
 use crate::services::script_monitor::ScriptMonitor;
 use crate::services::subscriptions::Directory;
@@ -54,6 +55,7 @@ pub struct Services {
     pub availability: watch::Sender<Availability>,
     pub disruptions: Arc<Disruptions>,
     pub proxies: Arc<Proxies>,
+    pub profilers: Arc<Profilers>,
 }
 
 impl Services {
@@ -78,6 +80,7 @@ impl Services {
             availability: watch::Sender::default(),
             disruptions: Arc::default(),
             proxies: Arc::default(),
+            profilers: Arc::default(),
         }
     }
 

@@ -4,6 +4,7 @@ pub mod access;
 pub mod console;
 pub mod disruptions;
 pub mod metrics;
+pub mod profilers;
 pub mod proxies;
 pub mod script_monitor;
 pub mod subscriptions;

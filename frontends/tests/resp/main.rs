@@ -16,6 +16,7 @@ mod elements;
 mod fairness;
 mod in_flight;
 mod json;
+mod key_sizes;
 mod login;
 mod options;
 mod outages;

@@ -482,6 +482,9 @@ impl Driver {
             Control::WatchFollowers { reply } => pipeline.watch_followers(reply, replica),
             Control::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
             Control::Freeze { reply } => drop(reply.send(backup::freeze(&self.replica))),
+            Control::ProfileSlice { cursor, reply } => {
+                drop(reply.send(self.replica.keyspace().profile_slice(&cursor)))
+            }
             Control::LoggedUsers { reply } => drop(reply.send(self.replica.logged_users())),
             Control::Inspect { reply } => drop(reply.send(self.inspect())),
             Control::ClusterStatus { reply } => {

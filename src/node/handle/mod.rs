@@ -29,6 +29,7 @@ use raftkv_replica::requests::{Permit, Ticket, timeout_error};
 use raftkv_storage::health::{NotReady, SaveStatus};
 use raftkv_storage::keyspace::acl::{Caller, Change, Users};
 use raftkv_storage::keyspace::command::{Batch, Merger};
+use raftkv_storage::keyspace::profile::{Cursor, Slice};
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -378,6 +379,10 @@ impl Admin for Handle {
             }
             self.query(|reply| Control::Inspect { reply }).await.map(Some)
         })
+    }
+
+    fn profile_slice(&self, cursor: Cursor) -> Pending<'_, Slice> {
+        Box::pin(self.query(|reply| Control::ProfileSlice { cursor, reply }))
     }
 
     fn control_peer_clients(&self, words: Vec<Bytes>, needs_all: bool) -> Pending<'_, PeerOutcome> {

@@ -5,6 +5,7 @@ use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{AdminAction, Followers};
 use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::acl::Users;
+use raftkv_storage::keyspace::profile::{Cursor, Slice};
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
 use tokio::sync::oneshot;
@@ -24,6 +25,8 @@ pub(crate) enum Control {
     Status { digest: bool, reply: oneshot::Sender<NodeStatus> },
     /// Return the applied state, for a backup.
     Freeze { reply: oneshot::Sender<Frozen> },
+    /// Return the keys for a step of the memory profiler.
+    ProfileSlice { cursor: Cursor, reply: oneshot::Sender<Slice> },
     /// Return the users after the whole log, if its unapplied entries change them.
     LoggedUsers { reply: oneshot::Sender<Option<Users>> },
     /// Return this node's view of the members.

@@ -16,6 +16,7 @@ use raftkv_frontends::availability::Availability;
 use raftkv_frontends::backend::Services;
 use raftkv_frontends::disruptions::Disruptions;
 use raftkv_frontends::metrics::Metrics;
+use raftkv_frontends::profilers::Profilers;
 use raftkv_frontends::proxies::Proxies;
 use raftkv_frontends::resp::check_command_name;
 use raftkv_frontends::resp::sentinel::PeerTable;
@@ -107,6 +108,7 @@ pub(crate) struct NodeShared {
     pub(crate) availability: watch::Sender<Availability>,
     pub(crate) disruptions: Arc<Disruptions>,
     pub(crate) proxies: Arc<Proxies>,
+    profilers: Arc<Profilers>,
     pub(crate) saves: Saves,
     pub(crate) backup_streams: backup::Streams,
     pub(crate) backup_schedule: backup::Schedule,
@@ -166,6 +168,7 @@ impl NodeShared {
             availability: watch::Sender::new(availability),
             disruptions: Arc::default(),
             proxies: Arc::default(),
+            profilers: Arc::default(),
             saves: Saves::new(),
             backup_streams: backup::Streams::new(),
             backup_schedule: backup::Schedule::default(),
@@ -197,6 +200,7 @@ impl NodeShared {
             availability: self.availability.clone(),
             disruptions: Arc::clone(&self.disruptions),
             proxies: Arc::clone(&self.proxies),
+            profilers: Arc::clone(&self.profilers),
         }
     }
 

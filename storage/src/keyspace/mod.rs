@@ -168,6 +168,13 @@ pub mod memory {
     pub use super::engine::working_memory::{Loan, Pressure, Reservation, WorkingMemory};
 }
 
+/// The memory profiler.
+pub mod profile {
+    pub use super::db::profile::{
+        Cursor, DatabaseProfile, Histogram, LargeKey, Profiler, Slice, Usage,
+    };
+}
+
 /// Pub/sub messages and keyspace notifications.
 pub mod pubsub {
     pub use super::db::messages::{Audience, ChannelKind, Message, MessageLog, Messages};

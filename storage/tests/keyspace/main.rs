@@ -41,6 +41,7 @@ mod notifications;
 mod options;
 mod ordered_index;
 mod patterns;
+mod profile;
 mod rdb;
 mod read_cost;
 mod replies;

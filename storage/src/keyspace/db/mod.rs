@@ -21,6 +21,7 @@ pub(super) mod limits;
 pub(super) mod lookups;
 pub(super) mod messages;
 pub(super) mod ordered;
+pub(super) mod profile;
 pub(super) mod reader;
 mod record;
 pub(super) mod scratch;

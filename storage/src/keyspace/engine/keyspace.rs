@@ -26,6 +26,7 @@ use crate::keyspace::db::imports::Scope;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::db::messages::MessageLog;
+use crate::keyspace::db::profile;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::Usage;
 use crate::keyspace::db::snapshot::{self, Snapshot};
@@ -204,6 +205,12 @@ impl Keyspace {
             state: Snapshot { tables, cluster, now: self.now, applied: self.applied },
             changed: self.database.changed(),
         }
+    }
+
+    /// Returns the keys for the memory profiler's next step, without visiting them.
+    #[must_use]
+    pub fn profile_slice(&self, cursor: &profile::Cursor) -> profile::Slice {
+        profile::Slice::new(self.database.tables(), cursor)
     }
 
     /// Returns an independent copy that records no changes or messages.

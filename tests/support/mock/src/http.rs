@@ -15,6 +15,7 @@ use raftkv_frontends::{
 use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
+use raftkv_storage::keyspace::profile::{Cursor, Slice};
 use raftkv_storage::keyspace::waits::{self, BlockedCall};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{ClusterId, NodeId};
@@ -297,6 +298,10 @@ impl Admin for Memory {
             let replies = self.arrive().await.transpose()?;
             Ok(replies.map_or(Reply::Integer(1), |mut replies| replies.remove(0)))
         })
+    }
+
+    fn profile_slice(&self, cursor: Cursor) -> Pending<'_, Slice> {
+        Box::pin(ready(Ok(self.0.keyspace.lock().unwrap().0.profile_slice(&cursor))))
     }
 
     admin_defaults!();

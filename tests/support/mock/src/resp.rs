@@ -23,6 +23,7 @@ use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::changes::Changes;
 use raftkv_storage::keyspace::command::{Args, Batch, EntryHeader, ReadReport, time_entry};
+use raftkv_storage::keyspace::profile::{Cursor, Slice};
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::{self, BlockedCall};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
@@ -440,6 +441,10 @@ impl Admin for Memory {
 
     fn change_members(&self, _request: MemberRequest) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store has fixed members")) })
+    }
+
+    fn profile_slice(&self, cursor: Cursor) -> Pending<'_, Slice> {
+        Box::pin(ready(Ok(self.0.keyspace.lock().unwrap().profile_slice(&cursor))))
     }
 
     admin_defaults!();

@@ -1,6 +1,7 @@
 //! INFO and ROLE: node state and statistics, under the field names that Redis tools expect.
 
 mod commands;
+mod key_sizes;
 pub(super) mod memory;
 
 use std::collections::BTreeSet;
@@ -8,6 +9,7 @@ use std::fmt::{self, Write};
 use std::time::Instant;
 
 use raftkv_storage::health::Health;
+use raftkv_storage::keyspace::profile::DatabaseProfile;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::platform;
 use raftkv_storage::types::{DatabaseSize, Index};
@@ -44,6 +46,8 @@ struct Sources<'a> {
     is_standalone: bool,
     /// The key counts, if they are not to be those of `node`.
     counts: Option<KeyCounts>,
+    /// Empty unless [`KEY_SIZES`] is shown.
+    profiles: Vec<DatabaseProfile>,
 }
 
 /// Each database, with its number of hashes that have field TTLs.
@@ -54,8 +58,11 @@ type Section = (&'static str, fn(&Sources<'_>, &mut String) -> fmt::Result);
 /// The sections that are shown only on request.
 const OPTIONAL: [&str; 2] = ["Commandstats", "Latencystats"];
 
+/// This section takes a pass over the keys, so it is shown only if it is named.
+const KEY_SIZES: &str = "Keysizes";
+
 /// All sections in the order they are shown in.
-const SECTIONS: [Section; 14] = [
+const SECTIONS: [Section; 15] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory::write_section),
@@ -71,14 +78,15 @@ const SECTIONS: [Section; 14] = [
         write!(text, "cluster_enabled:{}\r\n", u8::from(!sources.is_standalone))
     }),
     ("Keyspace", keyspace),
+    (KEY_SIZES, |sources, text| key_sizes::write_section(&sources.profiles, text)),
     ("Raftkv", raftkv),
 ];
 
-/// INFO [section ...]. `all` and `everything` select every section; `default`, or no argument, all
-/// but the optional ones. Unknown sections are empty.
+/// INFO [section ...]. `all` and `everything` select every section but `keysizes`; `default`, or no
+/// argument, also omits the optional ones. Unknown sections are empty.
 pub(super) async fn run(shared: &ServerState, client: &Client, args: &[&[u8]]) -> Reply {
     // A primary's key counts include every acknowledged write.
-    if shared.looks_standalone(client) && shows_keyspace(args) {
+    if shared.looks_standalone(client) && (shows_keyspace(args) || is_shown(KEY_SIZES, args)) {
         barrier::catch_up(&shared.backend, client).await;
     }
     describe(shared, shared.looks_standalone(client), None, args).await
@@ -96,7 +104,7 @@ pub(super) fn shows_keyspace(args: &[&[u8]]) -> bool {
 fn is_shown(section: &str, args: &[&[u8]]) -> bool {
     let asks = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let is_default = (args.is_empty() || asks("default")) && !OPTIONAL.contains(&section);
-    is_default || asks("all") || asks("everything") || asks(section)
+    asks(section) || (section != KEY_SIZES && (is_default || asks("all") || asks("everything")))
 }
 
 async fn describe(
@@ -106,9 +114,18 @@ async fn describe(
     args: &[&[u8]],
 ) -> Reply {
     shared.scripts.collect_calls(&shared.metrics);
+    let mut profiles = Vec::new();
+    if is_shown(KEY_SIZES, args) {
+        match shared.backend.profile_databases(None).await {
+            Ok(measured) => profiles = measured,
+            Err(error) => {
+                return Reply::error(format!("TRYAGAIN cannot measure the keys: {error}"));
+            }
+        }
+    }
     let node = shared.backend.status().await;
     let level = shared.backend.store.feature_level();
-    let sources = Sources { shared, node, level, is_standalone, counts };
+    let sources = Sources { shared, node, level, is_standalone, counts, profiles };
     let mut text = String::new();
     for (name, write) in SECTIONS {
         if !is_shown(name, args) {

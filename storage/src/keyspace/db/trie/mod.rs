@@ -16,6 +16,7 @@
 mod cache;
 mod diff;
 pub(crate) mod prefetch;
+pub(crate) mod range;
 mod relocate;
 mod subtract;
 
