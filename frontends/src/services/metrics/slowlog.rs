@@ -130,7 +130,8 @@ impl SlowLog {
         })
     }
 
-    /// Adds and returns an entry. `words` may stop after [`WORDS_MAX`] of the command's `count` words.
+    /// Adds and returns an entry. `words` may stop after [`WORDS_MAX`] of the command's `count`
+    /// words.
     pub(crate) fn add(
         &self,
         words: Words<'_>,

@@ -64,7 +64,9 @@ pub(crate) async fn activity(
     let gather = Box::pin(async { tokio::join!(gather::reports(backend, watch), memory, confirm) });
     let (reports, memory, confirmed) = tokio::select! {
         gathered = gather => gathered,
-        () = app.stopping() => return Err(Failure::Store(Error::Unavailable(Unavailable::Stopping))),
+        () = app.stopping() => {
+            return Err(Failure::Store(Error::Unavailable(Unavailable::Stopping)));
+        }
     };
     let latest = requester.refreshed(access);
     latest.authorize(access, |user| NEEDS.check(user))?;
