@@ -61,6 +61,7 @@ fn missing_key_is_written_and_other_values_are_kept() {
     merged("RPUSH k a b", "SADD k c", [Kept; 2]).script("SCARD k -> 1");
     merged("JSON.SET k $ [1,2]", "JSON.SET k $ [3]", [Kept; 2]).script(r#"JSON.GET k -> "[3]""#);
     merged("XADD k 5-0 f old", "XADD k 5-0 f new", [Kept; 2]).script("XLEN k -> 1");
+    merged(QUEUE, "XADD k 3-0 f v", [Kept; 2]).script("XLEN k -> 1");
 }
 
 #[test]
@@ -89,7 +90,8 @@ const CLAIM: &str = "XAUTOCLAIM k g other 0 0 JUSTID";
 
 #[test]
 fn group_that_has_read_nothing_continues_at_its_saved_position() {
-    let mut db = merged(QUEUE, "XGROUP CREATE k g $ MKSTREAM; XADD k 9-0 f v", [Merged, Kept]);
+    let current = "XGROUP CREATE k g $ MKSTREAM; XADD k 9-0 f v";
+    let mut db = merged(QUEUE, current, [Merged, Complete]);
     db.script(&format!(r#"{CLAIM} -> ["0-0" ["2-0"] []]"#));
     let read = db.run("XREADGROUP GROUP g new STREAMS k >");
     assert_eq!(
@@ -102,7 +104,7 @@ fn group_that_has_read_nothing_continues_at_its_saved_position() {
 fn entries_that_a_group_has_passed_can_be_claimed() {
     let current = "XADD k 8-0 f v; XADD k 9-0 f v; XGROUP CREATE k g 0; \
                    XREADGROUP GROUP g new STREAMS k >; XACK k g 8-0";
-    let mut db = merged(QUEUE, current, [Merged, Kept]);
+    let mut db = merged(QUEUE, current, [Merged, Complete]);
     db.script("XLEN k -> 5");
     db.script(&format!(r#"{CLAIM} -> ["0-0" ["2-0" "3-0" "9-0"] []]"#));
     assert!(!db.run("XREADGROUP GROUP g new STREAMS k >").contains("-0"));

@@ -66,6 +66,9 @@ pub(crate) fn union(
         (Collection::Stream(saved), Collection::Stream(current)) if follows(current, saved) => {
             add_stream(saved, current)
         }
+        (Collection::Stream(saved), Collection::Stream(current)) if has_ends(current, saved) => {
+            false
+        }
         _ => return Err(MergeOutcome::Kept),
     };
     if adds { Ok(saved) } else { Err(MergeOutcome::Complete) }
@@ -115,6 +118,17 @@ fn follows(current: &Stream, saved: &Stream) -> bool {
         0 => current.last_id == Id::MIN || current.last_id > saved.last_id,
         _ => current.first_id() > saved.last_id,
     }
+}
+
+/// Returns whether the current stream has the first and the last saved entry, as after a merge.
+fn has_ends(current: &Stream, saved: &Stream) -> bool {
+    let has = |place: usize| {
+        saved.iter(place..place + 1).all(|entry| {
+            let mut found = current.iter(current.places(entry.id(), entry.id()));
+            found.any(|other| other.texts().eq(entry.texts()))
+        })
+    };
+    saved.len().checked_sub(1).is_some_and(|last| has(0) && has(last))
 }
 
 fn add_stream(saved: &mut Stream, current: &Stream) -> bool {
