@@ -80,7 +80,7 @@ fn keys_are_stored_with_the_writes_just_before_the_flush_and_only_once() {
     cluster.assert_converged();
     let (node, expected) = (&cluster.nodes[leader], json!([[null, 3], [3, 3], [2, 2], [1, 1]]));
     let list = settled(node);
-    assert_eq!((summary(&list), &list["last"]["keys"]), (expected.clone(), &json!(0)));
+    assert_eq!((summary(&list), &list["last"]["keys"]), (expected.clone(), &json!(3)));
     for flush in list["flushes"].as_array().unwrap().iter().rev() {
         assert_eq!(flush["user"], "default");
         assert_says(flush["client"].as_str().unwrap(), "127.0.0.1:");
@@ -172,6 +172,40 @@ fn on_a_full_disk_only_an_unusual_flush_displaces_scheduled_backups() {
     assert!(flush(1));
     wait_until("the space of a scheduled backup", || backups(&dir).len() < count);
     assert!(scheduled.exists());
+}
+
+#[needs("mount-namespaces")]
+#[test]
+fn on_a_full_disk_a_small_backup_of_keys_that_took_much_memory_is_written() {
+    let disk = SmallDisk::new(175 * MIB);
+    let dir = disk.path().join("backups");
+    let flags = ["--backup-dir", text(&dir), "--snapshot-log-bytes=33554432"];
+    let mut cluster = Cluster::in_data_dirs(&[disk.path().join("data")], &flags);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    node.wait_for_write();
+    wait_for("a backup", || backups(&dir).pop());
+    for key in 0..30 {
+        let members = String::from_iter((0..5_000).map(|member| format!(" 1 {member}")));
+        node.run(&format!("ZADD {key}{members}"));
+    }
+    fs::write(disk.path().join("filler"), vec![1; 20 * MIB]).unwrap();
+    pipeline(node, "FLUSHDB");
+    assert!(settled(node)["last"]["bytes"].is_u64(), "{}", node.log());
+}
+
+#[test]
+fn unusually_large_flush_is_named_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::ready(1, &["--backup-dir", text(dir.path())]);
+    let node = &cluster.nodes[0];
+    pipeline(node, "SET page html; FLUSHDB");
+    settled(node);
+    pipeline(node, "SETRANGE order 500000 x; FLUSHDB");
+    assert_eq!(summary(&settled(node)).as_array().unwrap().len(), 2);
+    assert!(
+        backups(&dir.path().join("before-flush")).iter().any(|it| text(it).contains("-large-"))
+    );
 }
 
 #[test]

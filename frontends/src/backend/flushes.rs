@@ -31,7 +31,8 @@ pub struct FlushList {
     pub flushes: Vec<Flush>,
     /// The flushes whose backup has yet to be written, newest first.
     pub pending: Vec<Flush>,
-    /// The newest flush since the node started, with or without a backup.
+    /// The newest flush since the node started, with or without a backup. A flush of no keys does
+    /// not replace an earlier one.
     pub last: Option<Flush>,
     /// Whether the node has `--backup-dir`. Without it, no flush gets a backup.
     pub has_backup_dir: bool,

@@ -25,7 +25,7 @@ const FOLDER: &str = "before-flush";
 const REQUESTER_SUFFIX: &str = ".json";
 /// After this long without a flush of a database, the next one is not a routine flush.
 pub const QUIET_MS: u64 = 3_600_000;
-/// How many of the largest backups of a database are kept, and how many first ones.
+/// How many of the largest backups of a database are kept, and how many first and large ones.
 const KEPT: usize = 2;
 /// The end of the year 9999. A name cannot have a later time.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
@@ -41,15 +41,17 @@ pub struct StoredFlush {
     pub time_ms: u64,
     /// Whether it is the first flush of its database after [`QUIET_MS`].
     pub is_first: bool,
+    /// Whether it is not a first flush, but was much larger than the flushes before it.
+    pub is_large: bool,
     /// The size of the file.
     pub bytes: u64,
 }
 
 impl StoredFlush {
-    /// Returns whether it is neither a first flush, nor the largest of its database in `all`.
+    /// Returns whether it is neither first nor large, nor the largest of its database in `all`.
     #[must_use]
     pub fn is_routine(&self, all: &[Self]) -> bool {
-        !self.is_first && self.count_larger(all) > 0
+        !self.is_first && !self.is_large && self.count_larger(all) > 0
     }
 
     /// Of two backups of the same size, the older one counts as larger.
@@ -63,6 +65,7 @@ impl StoredFlush {
         later().next().is_none()
             || self.count_larger(all) < KEPT
             || self.is_first && later().filter(|it| it.is_first).count() < KEPT
+            || self.is_large && later().filter(|it| it.is_large).count() < KEPT
     }
 }
 
@@ -97,10 +100,14 @@ impl FlushSeries {
 
     #[must_use]
     pub fn name(&self, flush: &StoredFlush) -> String {
-        let StoredFlush { db, index, keys, time_ms, is_first, .. } = *flush;
+        let StoredFlush { db, index, keys, time_ms, is_first, is_large, .. } = *flush;
         let command = db.map_or_else(|| "flushall".to_owned(), |db| format!("flushdb{db}"));
         let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(TIME_MS_MAX));
-        let kind = if is_first { "first" } else { "repeated" };
+        let kind = match (is_first, is_large) {
+            (true, _) => "first",
+            (false, true) => "large",
+            (false, false) => "repeated",
+        };
         format!("{command}-{index}-{keys}-{kind}-{}", backup_name(time, &self.owner))
     }
 
@@ -189,7 +196,8 @@ fn parse(name: &str) -> Option<StoredFlush> {
     };
     let time_ms = time_in_name(rest)?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64;
     let (index, keys) = (index.parse().ok()?, keys.parse().ok()?);
-    Some(StoredFlush { db, index, keys, time_ms, is_first: kind == "first", bytes: 0 })
+    let (is_first, is_large) = (kind == "first", kind == "large");
+    Some(StoredFlush { db, index, keys, time_ms, is_first, is_large, bytes: 0 })
 }
 
 #[cfg(test)]
@@ -203,7 +211,7 @@ mod tests {
         for (index, (db, bytes)) in (0..).zip(flushes) {
             let time_ms = index * minutes * 60_000;
             let is_first = !all.iter().any(|it| it.db == db && time_ms - it.time_ms < QUIET_MS);
-            all.push(StoredFlush { db, index, keys: 1, time_ms, is_first, bytes });
+            all.push(StoredFlush { db, index, keys: 1, time_ms, is_first, is_large: false, bytes });
             all = kept(all, time_ms);
         }
         all.iter().map(|it| it.index).collect()
@@ -220,6 +228,15 @@ mod tests {
     fn first_and_largest_flushes_outlive_later_ones_of_the_same_database() {
         let sizes = [&[5, 50, 9_000, 50, 800][..], &[50; 100]].concat();
         assert_eq!(rotate(1, sizes.into_iter().map(|bytes| (None, bytes))), [0, 2, 4, 104]);
+    }
+
+    #[test]
+    fn large_flush_outlives_routine_ones_although_earlier_backups_are_larger() {
+        let flush = |index, bytes| StoredFlush { index, bytes, ..StoredFlush::default() };
+        let large = StoredFlush { is_large: true, ..flush(3, 500) };
+        let all = vec![flush(1, 9_000), flush(2, 9_000), large, flush(4, 5), flush(5, 5)];
+        assert!(!large.is_routine(&all));
+        assert_eq!(Vec::from_iter(kept(all, 0).iter().map(|it| it.index)), [1, 2, 3, 5]);
     }
 
     #[test]

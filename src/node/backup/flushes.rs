@@ -66,7 +66,10 @@ impl Flushes {
             let stored =
                 StoredFlush { db, index: entry.index, keys, time_ms, ..Default::default() };
             let flush = Flush { bytes: None, ..describe(&stored, requester) };
-            self.last.send_replace(Some(flush.clone()));
+            // A flush of nothing must not hide the one before it, whose backup may have failed.
+            if keys > 0 || self.last.borrow().is_none() {
+                self.last.send_replace(Some(flush.clone()));
+            }
             if keys == 0 || self.series.get().is_none() {
                 effects.garbage.push(Box::new(flushed));
                 continue;
@@ -258,10 +261,14 @@ fn store(
     if let Some(same) = earlier.iter().find(|it| it.index == index) {
         return Ok(series.name(same));
     }
-    space.check_flush_start(held.bytes, held.is_routine)?;
+    // The keys take more space in memory than in the file, so any other flush is attempted.
+    if held.is_routine {
+        space.check_routine_flush(held.bytes)?;
+    }
     let is_first =
         !held.is_routine && earlier.iter().all(|it| time_ms.saturating_sub(it.time_ms) >= QUIET_MS);
-    let flush = StoredFlush { db, index, keys, time_ms, is_first, bytes: 0 };
+    let is_large = !held.is_routine && !is_first;
+    let flush = StoredFlush { db, index, keys, time_ms, is_first, is_large, bytes: 0 };
     let mut upload = series.create(&flush, &Requester { user, client }, held.bytes)?;
     let (mut written, mut checked) = (0, 0);
     while let chunk @ [_, ..] = &*chunks.blocking_recv().context(NO_MEMORY)? {

@@ -177,31 +177,31 @@ impl Space {
 
     /// Makes room for a backup of which `written_bytes` are on the disk. Fails if it must stop.
     pub(super) fn check_progress(&self, written_bytes: u64) -> anyhow::Result<()> {
-        if !self.free_reserve(written_bytes)? {
+        if !self.free_reserve(written_bytes, false)? {
             self.aborted_bytes.store(written_bytes / 4 * 5, Ordering::Relaxed);
             bail!(NoRoom);
         }
         Ok(())
     }
 
-    /// Fails if a flush backup of at most `bytes` would not fit. Deletes nothing.
-    pub(super) fn check_flush_start(&self, bytes: u64, is_routine: bool) -> anyhow::Result<()> {
+    /// Fails if the backup of a routine flush of `bytes` might not fit. Deletes nothing.
+    pub(super) fn check_routine_flush(&self, bytes: u64) -> anyhow::Result<()> {
         let Some(surplus) = self.surplus_bytes().filter(|it| *it < bytes.into()) else {
             return Ok(());
         };
         let (stored, mut flushes) = (self.list()?, self.list_flushes()?);
         let total = total_bytes(&stored) + flush_bytes(&flushes) + bytes;
         flushes.retain(|it| it.is_routine);
-        let freed = flush_bytes(&flushes) + if is_routine { 0 } else { deletable_bytes(&stored) };
-        if surplus + i128::from(freed) < bytes.into() && total > NEGLIGIBLE_BYTES {
+        if surplus + i128::from(flush_bytes(&flushes)) < bytes.into() && total > NEGLIGIBLE_BYTES {
             bail!(NoRoom);
         }
         Ok(())
     }
 
-    /// As [`Space::check_progress`], for a flush backup.
+    /// As [`Space::check_progress`], for a flush backup. It may not fit in the end, so it does not
+    /// displace the backups of unusual flushes.
     pub(super) fn check_flush_progress(&self, written_bytes: u64) -> anyhow::Result<()> {
-        if self.free_reserve(written_bytes)? { Ok(()) } else { bail!(NoRoom) }
+        if self.free_reserve(written_bytes, true)? { Ok(()) } else { bail!(NoRoom) }
     }
 
     /// Frees the reserve, and clears the alarm if it can. Returns the free bytes beyond the reserve
@@ -209,7 +209,7 @@ impl Space {
     pub(super) fn maintain(&self) -> Result<Option<i128>, Error> {
         let surplus = self.surplus_bytes();
         if surplus.is_some_and(i128::is_negative) {
-            self.free_reserve(0)?;
+            self.free_reserve(0, false)?;
         } else if self.alarm.borrow().is_some() {
             let sizes = self.series.sizes()?;
             let missing = self.config.retain.saturating_sub(sizes.len()) as i128;
@@ -231,7 +231,7 @@ impl Space {
     }
 
     /// Deletes backups until the reserve is free. Returns whether the backups may still grow.
-    fn free_reserve(&self, written_bytes: u64) -> Result<bool, Error> {
+    fn free_reserve(&self, written_bytes: u64, spares_unusual: bool) -> Result<bool, Error> {
         let _deleting = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(mut surplus @ ..0) = self.surplus_bytes() else { return Ok(true) };
         let (mut stored, mut flushes) = (self.list()?, self.list_flushes()?);
@@ -247,7 +247,9 @@ impl Space {
                     self.raise_alarm(stored.len());
                 }
                 bytes
-            } else if let Some(FlushBackup { series, flush, .. }) = flushes.pop() {
+            } else if let Some(FlushBackup { series, flush, .. }) =
+                flushes.pop_if(|it| it.is_routine || !spares_unusual)
+            {
                 self.delete(&series.name(&flush), flush.bytes, || series.delete(&flush))?;
                 flush.bytes
             } else {
