@@ -122,6 +122,7 @@ fn import(args: &ImportArgs) -> anyhow::Result<Report> {
         replace_all_imports: args.replace_all_imports,
         verify: args.verify,
         skip_unsupported: args.skip_unsupported,
+        undone_flush: None,
     };
     match (source, args.source.as_deref()) {
         (Some(source), _) if args.follow => {

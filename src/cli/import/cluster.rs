@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Returns an estimate of the cluster's clock.
-    pub(super) fn time_ms(&self) -> u64 {
+    pub(crate) fn time_ms(&self) -> u64 {
         self.clock.0.saturating_add(self.clock.1.elapsed().as_millis() as u64)
     }
 

@@ -71,6 +71,8 @@ pub(crate) struct ImportOptions {
     pub(crate) replace_all_imports: bool,
     pub(crate) verify: bool,
     pub(crate) skip_unsupported: bool,
+    /// The log index of the flush that `--undo-flush` has chosen.
+    pub(crate) undone_flush: Option<u64>,
 }
 
 impl ImportOptions {
@@ -150,7 +152,7 @@ pub(crate) fn import_saved(
     let (input, existing) = (input.matching(&options.patterns), options.existing(&cluster)?);
     let survey = Survey::take(&input, cluster.limits, options.skip_unsupported)?;
     let mut steps = options.steps(cluster, survey.checksum, false);
-    let mut report = restore::run(&mut steps, &input, survey, existing)?;
+    let mut report = restore::run(&mut steps, &input, survey, existing, options.undone_flush)?;
     report.json["index"] = index.into();
     Ok(report)
 }

@@ -32,7 +32,7 @@ pub(super) struct SavedKey {
 }
 
 impl SavedKey {
-    pub(super) fn of(part: Part) -> Self {
+    pub(super) fn of(part: &Part) -> Self {
         let (counter, type_name) = (part.counter(), part.type_name);
         let kind = match counter {
             Some(_) => Kind::Counter,
@@ -40,7 +40,7 @@ impl SavedKey {
             None => Kind::Collection,
         };
         let (expires, db) = (part.deadline_ms.is_some(), part.db.get());
-        Self { kind, expires, db, key: part.key, type_name, counter }
+        Self { kind, expires, db, key: part.key.clone(), type_name, counter }
     }
 
     fn describe(&self) -> String {
@@ -154,11 +154,15 @@ impl Outcomes {
             )
         }));
         let has_collection = self.kept.first.first().is_some_and(|it| it.kind == Kind::Collection);
-        let merge = if has_collection && !merges { " --merge merges collections," } else { "" };
+        let advice = match (merges, has_collection) {
+            (true, _) => ". --replace would discard all newer writes, also to merged collections",
+            (false, true) => ", --merge merges collections, and --replace overwrites them",
+            (false, false) => ", and --replace overwrites them",
+        };
         text.extend((kept > spared).then(|| {
             format!(
                 "\nkept {kept} keys that already exist in the cluster; --verify lists those that \
-                 differ,{merge} and --replace overwrites them"
+                 differ{advice}"
             )
         }));
         Report { text, json: self.json(survey) }

@@ -6,9 +6,13 @@
 //! `--merge` an existing collection is sent too, and the cluster reports what it has done with it.
 //!
 //! A key appears whole or not at all, and nothing is deleted. So a run needs no position: after an
-//! interruption the next one starts from the beginning, and skips the keys that exist.
+//! interruption the next one starts from the beginning. It cannot tell what an earlier run has
+//! written, so it brings back the keys and elements that clients have removed since, such as jobs.
+//!
+//! A client's flush of any database fails the import's record. An undo then begins a new record,
+//! and sends only the refused step again, or the whole key that the step has continued.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use raftkv_api_client as api_client;
 use raftkv_storage::keyspace::import::{MergeOutcome, StepKind};
 use raftkv_storage::keyspace::rdb_file::{Part, Record};
@@ -22,6 +26,10 @@ use super::survey::{Survey, name_of};
 use crate::output::{Report, print_note};
 
 const POSITION: &str = "restore";
+/// The failure that the cluster records for a client's FLUSHALL, FLUSHDB or SWAPDB.
+const FLUSHED: &str = "a client has flushed or swapped a database";
+/// How often an undo sends the same key before it gives up.
+const ATTEMPTS_MAX: usize = 10;
 
 /// What happens to a key that exists in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,11 +49,13 @@ pub(super) fn preview(
     Ok(StepWriter::new(steps, existing, true).add_all(input, survey)?.preview(survey))
 }
 
+/// Imports the keys. `undone_flush` is the index of the flush that this import undoes.
 pub(super) fn run(
     steps: &mut Steps,
     input: &Input,
     mut survey: Survey,
     existing: Existing,
+    undone_flush: Option<u64>,
 ) -> anyhow::Result<Report> {
     if !steps.replaces {
         keep_libraries(steps, &mut survey)?;
@@ -53,23 +63,37 @@ pub(super) fn run(
     load::load_libraries(steps, &survey)?;
     survey.inventory.create_indexes(&mut steps.cluster)?;
     steps.attempt(begin)?;
-    let outcomes = match write(steps, input, &survey, existing) {
+    // With `--replace`, a new record would forget which keys clients have written meanwhile.
+    let survives_flushes = undone_flush.is_some() && existing != Existing::Replace;
+    let writer = StepWriter { survives_flushes, ..StepWriter::new(steps, existing, false) };
+    let outcomes = match writer.add_all(input, &survey) {
         Ok(outcomes) => outcomes,
         Err(error) if error.is::<api_client::Error>() => {
-            return Err(error.context("the import is incomplete; run the same command again"));
+            let advice = "the import is incomplete; run the same command again";
+            return Err(error.context(undone_flush.map_or(advice.to_owned(), advise_on_undo)));
         }
         Err(error) => {
             if !matches!(error.downcast_ref(), Some(Refusal::Superseded)) {
                 // This frees an incomplete value now. If it fails, the value expires later.
                 let _ = begin(steps).and_then(|()| steps.end());
             }
-            return Err(error);
+            return Err(match undone_flush {
+                Some(index) => error.context(advise_on_undo(index)),
+                None => error,
+            });
         }
     };
     steps.end()?;
     Ok(survey
         .inventory
         .complete(outcomes.report(input, &survey, existing == Existing::Merge), &mut steps.cluster))
+}
+
+fn advise_on_undo(index: u64) -> String {
+    format!(
+        "the undo is incomplete; repeat it with --flush {index}, which also queues again the \
+         restored jobs that have run since"
+    )
 }
 
 /// Starts the import again, which discards a value that an earlier run has left incomplete.
@@ -96,18 +120,6 @@ fn keep_libraries(steps: &mut Steps, survey: &mut Survey) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn write(
-    steps: &mut Steps,
-    input: &Input,
-    survey: &Survey,
-    existing: Existing,
-) -> anyhow::Result<Outcomes> {
-    let mut outcomes = StepWriter::new(steps, existing, false).add_all(input, survey)?;
-    let record = steps.state()?.record.context(Refusal::Superseded)?;
-    outcomes.add_kept_by_cluster(record.kept, steps.replaces);
-    Ok(outcomes)
-}
-
 /// Collects parts into steps.
 struct StepWriter<'a> {
     steps: &'a mut Steps,
@@ -121,6 +133,17 @@ struct StepWriter<'a> {
     /// The outcome that the look-up predicts for the key that is being sent.
     expected: MergeOutcome,
     outcomes: Outcomes,
+    /// Whether it continues after a client's flush.
+    survives_flushes: bool,
+    next_kind: StepKind,
+    /// The number of the input's item that begins the key that is being read.
+    key_start: u64,
+    /// The number of the item that begins the first key in `parts`. All earlier keys are complete.
+    done: u64,
+    /// The value of `done` at the last flush, and how many attempts have failed there.
+    interrupted: Option<(u64, usize)>,
+    /// The keys that the cluster has counted as kept in earlier records.
+    kept: u64,
 }
 
 impl<'a> StepWriter<'a> {
@@ -134,21 +157,67 @@ impl<'a> StepWriter<'a> {
             has_begun: false,
             expected: MergeOutcome::Written,
             outcomes: Outcomes::default(),
+            survives_flushes: false,
+            next_kind: StepKind::Continue,
+            key_start: 0,
+            done: 0,
+            interrupted: None,
+            kept: 0,
         }
     }
 
     fn add_all(mut self, input: &Input, survey: &Survey) -> anyhow::Result<Outcomes> {
-        let settings = (self.steps.cluster.limits, false);
-        let activity = if self.is_preview { "looking for existing keys" } else { "importing" };
-        load::read_from(&[], (input, survey, activity), settings, |_, item| match item {
-            Item::Record(Record::Part(part)) => self.add(part),
-            _ => Ok(()),
-        })?;
-        self.send()?;
+        while let Err(error) = self.add_remaining(input, survey) {
+            self.recover(error)?;
+            self.parts.clear();
+            (self.bytes, self.has_begun) = (0, false);
+        }
+        if !self.is_preview {
+            let record = self.steps.state()?.record.context(Refusal::Superseded)?;
+            self.outcomes.add_kept_by_cluster(self.kept + record.kept, self.steps.replaces);
+        }
         Ok(self.outcomes)
     }
 
-    fn add(&mut self, mut part: Part) -> anyhow::Result<()> {
+    fn add_remaining(&mut self, input: &Input, survey: &Survey) -> anyhow::Result<()> {
+        let limits = self.steps.cluster.limits;
+        let activity = if self.is_preview { "looking for existing keys" } else { "importing" };
+        let done = vec![self.done; limits.groups()];
+        load::read_from(
+            &done,
+            (input, survey, activity),
+            (limits, false),
+            |at, item| match item {
+                Item::Record(Record::Part(part)) => self.add(at, part),
+                _ => Ok(()),
+            },
+        )?;
+        self.send()
+    }
+
+    /// Makes the next step begin a new record if a flush has caused `error`. Otherwise returns it.
+    fn recover(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+        let is_flush = matches!(error.downcast_ref(), Some(Refusal::Failed(it)) if it == FLUSHED);
+        if !is_flush || !self.survives_flushes {
+            return Err(error);
+        }
+        if self.interrupted.is_none() {
+            print_note(format_args!(
+                "warning: {FLUSHED}. The undo continues, but that command also affects the keys \
+                 that have returned to that database so far"
+            ));
+        }
+        let attempts = self.interrupted.filter(|it| it.0 == self.done).map_or(0, |it| it.1) + 1;
+        ensure!(
+            attempts < ATTEMPTS_MAX,
+            "clients flush databases too often for a large key to be written; pause those clients"
+        );
+        (self.interrupted, self.next_kind) = (Some((self.done, attempts)), StepKind::Begin);
+        Ok(())
+    }
+
+    /// Adds the part that is the input's item `at`.
+    fn add(&mut self, at: u64, mut part: Part) -> anyhow::Result<()> {
         if part.is_first || !self.has_begun {
             // The cluster adds only to a value that exists, so a hash begins with a live field.
             self.has_begun = !part.has_expired(self.steps.cluster.time_ms());
@@ -160,19 +229,39 @@ impl<'a> StepWriter<'a> {
         if is_full(self.parts.len(), self.bytes, part.bytes()) {
             self.send()?;
         }
+        if part.is_first {
+            self.key_start = at;
+        }
+        if self.parts.is_empty() {
+            self.done = self.key_start;
+        }
         self.bytes += part.bytes();
         self.parts.push(part);
         Ok(())
     }
 
     fn send(&mut self) -> anyhow::Result<()> {
+        while let Err(error) = self.send_once() {
+            // A new record discards the earlier parts of a key, so those must be read again.
+            if self.parts.first().is_some_and(|part| !part.is_first) {
+                return Err(error);
+            }
+            self.recover(error)?;
+        }
+        self.parts.clear();
+        self.bytes = 0;
+        Ok(())
+    }
+
+    /// Sends the parts as one step. It counts their keys only if the step succeeds.
+    fn send_once(&mut self) -> anyhow::Result<()> {
         let Self { steps, existing, expected, outcomes, .. } = self;
         let firsts = self.parts.iter().filter(|part| part.is_first);
         let keys: Vec<_> = firsts.map(|part| (part.db, part.key.clone())).collect();
         let (mut found, limits) = (steps.cluster.exist(&keys)?.into_iter(), steps.cluster.limits);
-        // For each group, the keys whose outcome it reports.
-        let mut awaited = vec![Vec::new(); limits.groups()];
-        for part in self.parts.drain(..) {
+        // The completed keys, each with the group that reports its outcome, if one does.
+        let mut completed = Vec::new();
+        for part in &self.parts {
             if part.is_first {
                 let exists = found.next() == Some(true);
                 *expected = match *existing {
@@ -189,20 +278,23 @@ impl<'a> StepWriter<'a> {
             } else if is_sent {
                 part.push_restore_to(steps.batches.of(&part.key));
             }
-            if part.is_last && merges {
-                awaited[limits.group_of(&part.key)].push((SavedKey::of(part), *expected));
-            } else if part.is_last {
-                outcomes.add(SavedKey::of(part), *expected);
+            if part.is_last {
+                completed.push((part, *expected, merges.then(|| limits.group_of(&part.key))));
             }
         }
-        self.bytes = 0;
-        if steps.batches.is_empty() {
-            return Ok(());
+        let begins = self.next_kind == StepKind::Begin;
+        if begins {
+            self.kept += steps.take_over()?.record.map_or(0, |record| record.kept);
         }
-        for (keys, reported) in awaited.into_iter().zip(steps.send_restored(POSITION)?) {
-            for (at, (key, expected)) in keys.into_iter().enumerate() {
-                outcomes.add(key, reported.get(at).copied().unwrap_or(expected));
-            }
+        let mut reported = Vec::new();
+        if begins || !steps.batches.is_empty() {
+            let groups = steps.send_restored(self.next_kind, POSITION)?;
+            reported = Vec::from_iter(groups.into_iter().map(Vec::into_iter));
+        }
+        self.next_kind = StepKind::Continue;
+        for (part, expected, group) in completed {
+            let outcome = group.and_then(|group| reported.get_mut(group)?.next());
+            outcomes.add(SavedKey::of(part), outcome.unwrap_or(expected));
         }
         Ok(())
     }

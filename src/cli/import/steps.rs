@@ -157,13 +157,14 @@ impl Steps {
         self.send_each(kind, |_| position.to_owned())
     }
 
-    /// Continues with the collected parts, and returns for each group the outcomes of the keys that
-    /// it was asked to merge. A group has none if its answer was lost.
+    /// Applies the collected parts, and returns for each group the outcomes of the keys that it was
+    /// asked to merge. A group has none if its answer was lost.
     pub(super) fn send_restored(
         &mut self,
+        kind: StepKind,
         position: &str,
     ) -> anyhow::Result<Vec<Vec<MergeOutcome>>> {
-        self.send_step(StepKind::Continue, |_| position.to_owned())
+        self.send_step(kind, |_| position.to_owned())
     }
 
     pub(super) fn send_each(
@@ -248,6 +249,9 @@ async fn apply(
         // A command has failed, or the token check has refused the step, perhaps as a duplicate.
         _ => match state_in(group, id).await?.record.map(|record| (record.token, record.failure)) {
             Some((found, None)) if found == token => {}
+            // A client's flush has followed the step. The next step reports that failure.
+            Some((found, Some(_)))
+                if found == token && kind == StepKind::Begin && batch.is_empty() => {}
             // A pause lets keys expire, which can fail the import at once.
             Some((found, Some(_))) if found == token && kind == StepKind::Pause => {}
             Some((found, Some(failure))) if found == token || found == expected => {

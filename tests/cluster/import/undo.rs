@@ -65,7 +65,10 @@ fn merge_adds_once_and_names_collections_and_counters_first() {
     assert_says(kept[0], &["was-set", "(set)"]);
     assert_says(kept[1], &["visits", "(counter, was 41)"]);
     assert_eq!(kept.len(), 20);
-    assert_says(&merge(), &["imported 0 keys", "2 collections lacked nothing"]);
+    assert_says(
+        &merge(),
+        &["imported 0 keys", "2 collections lacked nothing", "discard all newer"],
+    );
     assert_eq!(words(run(node, &["LRANGE jobs 0 -1"])), "a b c");
     assert_eq!(run(node, &["GET visits"]).text(), Some("1"));
 }
@@ -105,11 +108,11 @@ fn undo_shows_the_flush_and_then_brings_back_only_its_database() {
     let shown = undo(node, &[]).unwrap();
     let flush = ["FLUSHDB of database 1", "\"default\" from 127.0.0.1:", "removed 2 keys"];
     assert_says(&shown, &flush);
-    assert_says(&shown, &["would import 1 keys; would merge 1 collections", "--yes"]);
+    assert_says(&shown, &["would import 1 keys; would merge 1 collections", "--flush", "--yes"]);
     assert_eq!(run(node, &["SELECT 1", "DBSIZE"]), Value::Integer(1));
 
     cluster.nodes[(leader + 1) % 3].kill();
-    let report = undo_json(&cluster.nodes[(leader + 2) % 3], &["--yes"]);
+    let report = undo_json(&cluster.nodes[(leader + 2) % 3], &["--db=1", "--yes"]);
     assert_eq!(json!([report["keys"], report["merged"], report["undone"]]), json!([1, 1, true]));
     let node = &cluster.nodes[cluster.leader()];
     assert_eq!(words(run(node, &["SELECT 1", "ZRANGE schedule 0 -1"])), "old new");
@@ -129,9 +132,49 @@ fn earlier_flush_is_chosen_by_index_or_by_database() {
     assert_eq!(last["other_flushes"][0]["index"], mistake);
     assert_eq!(undo_json(node, &["--db=2"])["flushes"][0]["index"], mistake);
     assert_says(&undo(node, &["--flush=999999"]).unwrap_err(), &["stored: FLUSHDB", "--flush"]);
+    let refusal = undo(node, &["--yes"]).unwrap_err();
+    assert_says(&refusal, &["the mistake may be", "stored: FLUSHDB of database 2", "--flush"]);
     undo(node, &["--flush", &mistake.to_string(), "--yes"]).unwrap();
     assert_eq!(run(node, &["SELECT 2", "GET order"]).text(), Some("paid"));
     assert_eq!(run(node, &["SELECT 1", "DBSIZE"]), Value::Integer(0));
+}
+
+#[test]
+fn undo_finishes_although_a_client_flushes_its_cache() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, _) = start_cluster(1, &["--backup-dir", dir.path().to_str().unwrap()]);
+    let (node, value) = (&cluster.nodes[0], "x".repeat(100_000));
+    // Undoes a FLUSHALL, and flushes database 2 whenever `is_due`. Returns the warnings.
+    let undo_beside_flushes = |is_due: &mut dyn FnMut() -> bool| {
+        run(node, &["SELECT 1", "SET page html", "FLUSHALL"]);
+        let mut command = Command::new(program());
+        command.args(["import", "--undo-flush", "--yes", "--endpoint", &node.endpoint()]);
+        let output = std::thread::scope(|scope| {
+            let importer = scope.spawn(|| command.output().unwrap());
+            while !importer.is_finished() {
+                if is_due() {
+                    run(node, &["SELECT 2", "FLUSHDB"]);
+                }
+            }
+            importer.join().unwrap()
+        });
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    (0..40).for_each(|number| drop(run(node, &[&format!("SET {number} {value}")])));
+    assert_says(&undo_beside_flushes(&mut || true), &["imported 41 keys", "The undo continues"]);
+    assert_eq!(run(node, &["DBSIZE"]), Value::Integer(40));
+
+    // The list takes several steps, and one flush comes while it is incomplete.
+    (0..50).for_each(|_| drop(run(node, &[&format!("RPUSH jobs {value}")])));
+    let mut has_flushed = false;
+    let report = undo_beside_flushes(&mut || {
+        let is_staged = !words(run(node, &["KEYS raftkv-import:*"])).is_empty();
+        is_staged && !std::mem::replace(&mut has_flushed, true)
+    });
+    assert_says(&report, &["imported 42 keys"]);
+    assert_eq!(run(node, &["LLEN jobs"]), Value::Integer(50));
+    assert_eq!(run(node, &["DBSIZE"]), Value::Integer(41));
 }
 
 #[test]
@@ -141,12 +184,13 @@ fn undo_from_an_archive_skips_a_flush_of_nothing() {
     let (cluster, _) = start_cluster(1, &["--archive", archive]);
     let node = &cluster.nodes[0];
     wait_for("the first base", || cli(&["archive", "status", archive]).ok());
-    run(node, &["SET session x", "SELECT 1", "RPUSH jobs old", "FLUSHDB"]);
+    run(node, &["SET session x", "SELECT 1", "RPUSH jobs old", "FLUSHDB", "FLUSHDB"]);
     assert_says(&undo(node, &[]).unwrap_err(), &["FLUSHDB of database 1", "--backup-dir"]);
-    run(node, &["SELECT 1", "FLUSHDB", "FLUSHDB", "RPUSH jobs new"]);
+    run(node, &["SELECT 1", "FLUSHDB", "RPUSH jobs new"]);
     run(node, &["DEL session"]);
     wait_until("the upload", || cli(&["archive", "find", archive, "--command=DEL"]).is_ok());
-    assert_says(&undo(node, &[archive, "--yes"]).unwrap(), &["removed 1 keys", "merged 1"]);
+    let report = undo(node, &[archive, "--db=1", "--yes"]).unwrap();
+    assert_says(&report, &["removed 1 keys", "merged 1"]);
     assert_eq!(words(run(node, &["SELECT 1", "LRANGE jobs 0 -1"])), "old new");
     assert_eq!(run(node, &["EXISTS session"]), Value::Integer(0));
 

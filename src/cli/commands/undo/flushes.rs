@@ -1,7 +1,7 @@
 //! The known flushes of all shards, and the choice of the one to undo.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
@@ -18,6 +18,11 @@ use crate::output::{CodedError, Report, print_note};
 /// A client sends a flush to each shard separately. Flushes within this time count as one.
 const SAME_FLUSH_MS: u64 = 10_000;
 const OTHERS_SHOWN: usize = 10;
+/// A flush of another database within this time may be the mistake.
+const RIVAL_MS: u64 = 24 * 3_600_000;
+/// An older flush may only seem to be the last one, because a restarted node does not know a flush
+/// whose backup has failed.
+const RECENT_MS: u64 = 3_600_000;
 
 /// Where the state before a flush can be read.
 #[derive(Clone)]
@@ -140,6 +145,27 @@ impl Flushes {
         })))
     }
 
+    /// Fails if the mistake may be another flush than the ones that were `chosen` for `dbs`.
+    pub(super) fn check_unambiguous(
+        &self,
+        chosen: &[Flush],
+        dbs: Option<DbSet>,
+        now_ms: u64,
+    ) -> Result<(), CodedError> {
+        let (last, age_ms) = (&chosen[0], |it: &Flush| now_ms.saturating_sub(it.time_ms));
+        let is_rival = |it: &&Flush| {
+            it.keys != Some(0) && age_ms(it) < RIVAL_MS && chosen.iter().all(|one| one.db != it.db)
+        };
+        let problem = match self.0.iter().find(is_rival).filter(|_| dbs.is_none()) {
+            Some(rival) => format!("the mistake may be the {last}, or the {rival}"),
+            None if age_ms(last) > RECENT_MS => {
+                format!("the last known flush is over an hour old: {last}")
+            }
+            None => return Ok(()),
+        };
+        Err(CodedError { code: "ambiguous_flush".to_owned(), ..self.refusal(&problem) })
+    }
+
     fn refusal(&self, problem: &str) -> CodedError {
         let advice = match self.others(&[]).next() {
             Some(_) => "Choose one of those listed above with --flush INDEX",
@@ -148,14 +174,24 @@ impl Flushes {
                  source, or import a backup"
             }
         };
-        self.others(&[]).for_each(|flush| print_note(format_args!("stored: {flush}")));
+        for flush in self.others(&[]) {
+            let state = if flush.is_stored() { "stored" } else { "pending" };
+            print_note(format_args!("{state}: {flush}"));
+        }
         CodedError { code: "no_flush".to_owned(), message: format!("{problem}. {advice}") }
     }
 
-    /// Returns the newest other flushes that can be undone.
+    /// Returns the newest other flushes that can be undone. The databases take turns, so that
+    /// routine flushes of one do not hide a flush of another.
     fn others<'a>(&'a self, chosen: &'a [Flush]) -> impl Iterator<Item = &'a Flush> {
         let others = self.0.iter().filter(|it| !chosen.iter().any(|one| one.is_same(it)));
-        others.filter(|it| it.is_stored() && it.keys != Some(0)).take(OTHERS_SHOWN)
+        let others = others.filter(|it| (it.is_stored() || it.is_pending) && it.keys != Some(0));
+        let (mut counts, mut ranked) = (BTreeMap::<_, usize>::new(), Vec::new());
+        for flush in others {
+            ranked.push((*counts.entry(flush.db).and_modify(|it| *it += 1).or_insert(0), flush));
+        }
+        ranked.sort_by_key(|it| it.0);
+        ranked.into_iter().map(|it| it.1).take(OTHERS_SHOWN)
     }
 
     /// Describes the chosen flushes, and the others, because the mistake may be among those.
@@ -206,6 +242,20 @@ mod tests {
             [stored(10, 1, None), Flush { place: Place::default(), ..stored(20, 2, None) }];
         let error = chosen(&flushes, None, None).unwrap_err();
         assert!(error.contains("(index 20)") && error.contains("--flush INDEX"), "{error}");
+    }
+
+    #[test]
+    fn pending_flush_of_another_database_is_listed_and_makes_the_choice_ambiguous() {
+        let mistake = Flush { is_pending: true, place: Place::default(), ..stored(1, 1, None) };
+        let routine = (2..30).map(|index| Flush { db: Some(1), ..stored(index, index, None) });
+        let flushes = Flushes::new(routine.chain([mistake]).collect());
+        let chosen = flushes.choose(None, None).unwrap();
+        assert!(flushes.others(&chosen).any(|it| it.index == 1));
+        let check = |dbs, now_ms| flushes.check_unambiguous(&chosen, dbs, now_ms);
+        assert!(check(None, 30_000).unwrap_err().message.contains("(index 1)"));
+        let cache = Some(DbIndex::new(1).into_iter().collect());
+        assert!(check(cache, 30_000).is_ok());
+        assert!(check(cache, 30_000 + RECENT_MS).unwrap_err().message.contains("an hour old"));
     }
 
     #[test]

@@ -19,7 +19,6 @@ use super::remote::Target;
 use super::stored::{Saved, Stored};
 use crate::import::cluster::Cluster;
 use crate::import::input::Input;
-use crate::import::patterns::Patterns;
 use crate::import::{ImportOptions, import_saved, preview_saved};
 use crate::output::{self, CodedError, Report, print_line, print_note};
 use flushes::{Flush, Flushes, Place};
@@ -73,7 +72,9 @@ impl Undo<'_> {
         cluster: Cluster,
     ) -> anyhow::Result<Report> {
         let mut flushes = self.list(&cluster, options.patterns.dbs)?;
-        let (chosen, input) = self.read(&mut flushes, &options.patterns)?;
+        let (chosen, input) = self.read(&mut flushes, &options, cluster.time_ms())?;
+        let index = chosen[0].index;
+        options.undone_flush = Some(index);
         let dbs = chosen.iter().flat_map(|flush| flush.databases(options.patterns.dbs)).collect();
         options.patterns.dbs = Some(dbs);
         let wants_merge = !options.replace && !options.verify;
@@ -90,13 +91,15 @@ impl Undo<'_> {
         if !self.args.yes && !options.verify {
             let mut preview = preview_saved(&options, &input, connect()?)?;
             if self.target.json || !output::is_interactive() {
-                preview.text += "\nnothing was changed; add --yes to import these keys";
+                preview.text += &format!(
+                    "\nnothing was changed; add --flush {index} --yes to import these keys"
+                );
                 return Ok(with_flushes(preview, &summary, false));
             }
             print_line(&preview.text);
             ensure!(confirms()?, "nothing was changed");
         }
-        let report = import_saved(&options, input, chosen[0].index - 1, connect()?)?;
+        let report = import_saved(&options, input, index - 1, connect()?)?;
         Ok(with_flushes(report, &summary, !options.verify))
     }
 
@@ -119,10 +122,14 @@ impl Undo<'_> {
     fn read(
         &self,
         flushes: &mut Flushes,
-        patterns: &Patterns,
+        ImportOptions { patterns, verify, .. }: &ImportOptions,
+        now_ms: u64,
     ) -> anyhow::Result<(Vec<Flush>, Input)> {
         for _ in 0..ATTEMPTS_MAX {
             let (mut chosen, mut inputs) = (flushes.choose(self.args.flush, patterns.dbs)?, vec![]);
+            if self.args.yes && self.args.flush.is_none() && !verify {
+                flushes.check_unambiguous(&chosen, patterns.dbs, now_ms)?;
+            }
             for entry in chosen.chunk_by_mut(Flush::is_in_entry_of) {
                 if let Place::Archive(catalog) = entry[0].place.clone() {
                     inputs.push(archived::read(&catalog, entry, patterns)?);
