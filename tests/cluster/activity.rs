@@ -163,8 +163,9 @@ fn silent_nodes_are_named_and_data_is_hidden_without_a_quorum() {
 fn slow_script_is_listed_although_later_entries_have_displaced_it() {
     let cluster = Cluster::ready(1, &[]);
     let mut client = cluster.nodes[0].resp();
-    run_all(&mut client, "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 0");
-    let work = || run_all(&mut client, "EVAL return 0, GET a, GET b");
+    run_all(&mut client, "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 1");
+    run_all(&mut client, "EVAL return 0");
+    let work = || run_all(&mut client, "GET a, GET b");
     let activity = watch_for(&cluster.nodes[0], &[], "/slow_log/1", work);
     assert_says(&activity["slow_log"].to_string(), r#"["EVAL","return","0"]"#);
 }

@@ -69,7 +69,6 @@ fn one_run_names_the_planted_causes_also_after_a_change_of_leader() {
     fill(&mut admin, "user:", 500, 10);
     fill(&mut admin, "report:", 100, 5_000);
     let mut load = Load::default();
-    // It repeats, because the commands that wait for it can push one run out of the slow log.
     load.add(proxy.resp(), "cron", 1, &[b"EVAL", b"for turn = 1, 1e7 do end", b"0"]);
     for at in 0..10 {
         load.add(proxy.resp(), "web", 1, &[b"GET", format!("user:{at}").as_bytes()]);

@@ -62,7 +62,7 @@ fn finish(backend: &Backend, ticket: u64, limit: usize) -> Option<Activity> {
         clients: metrics.resp_clients.get(),
         ..NodeActivity::default()
     };
-    let slow_log = metrics.slowlog.newest(SLOW_ENTRIES_MAX);
+    let slow_log = metrics.slowlog.newest_and_slowest(SLOW_ENTRIES_MAX);
     let mut report = metrics.activity.finish(ticket, node, slow_log)?;
     report.shorten_slow_log(limit);
     Some(report)

@@ -156,8 +156,7 @@ impl App {
                 metrics.activity.record_command(source, spec.name, duration);
             }
             if is_slow {
-                let entry = metrics.slowlog.add(words, 2, duration, &peer, "");
-                metrics.activity.record_slow(spec.name, &entry);
+                metrics.slowlog.add(words, 2, duration, &peer, "");
             }
         }
         result

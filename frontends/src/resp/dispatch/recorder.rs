@@ -193,8 +193,7 @@ impl Recorder<'_> {
     pub(super) fn log_slow(self, words: Words<'_>, count: usize, duration: Duration) {
         let ClientContext { shared, client } = self.0;
         let name = client.info().name.clone();
-        let entry = shared.metrics.slowlog.add(words, count, duration, &client.peer, &name);
-        shared.metrics.activity.record_slow(words.spec.name, &entry);
+        shared.metrics.slowlog.add(words, count, duration, &client.peer, &name);
     }
 
     #[cold]

@@ -1,6 +1,6 @@
 //! The slow log: recent commands whose duration has reached `slowlog-log-slower-than`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,6 +18,10 @@ const WORD_BYTES_MAX: usize = 128;
 const BYTES_MAX: usize = 32 << 20;
 /// The start of 2025 in Unix time, from which [`Entry::order_us`] counts.
 const ORDER_EPOCH: Duration = Duration::from_hours(482_136);
+/// A command's slowest entry gives way to a faster one after this many seconds.
+const SLOWEST_REPLACED_S: u64 = 60;
+/// Without a newer entry, it is reported for this many seconds.
+const SLOWEST_KEPT_S: u64 = 600;
 /// Shown in place of a secret.
 pub(super) const REDACTED: &[u8] = b"(redacted)";
 
@@ -76,6 +80,9 @@ pub(crate) struct SlowLog {
 struct Log {
     /// Newest first.
     entries: VecDeque<Arc<Entry>>,
+    /// Each command's slowest recent entry. The commands that wait behind a slow script are slow
+    /// too, and soon push the script out of `entries`.
+    slowest: BTreeMap<&'static str, Arc<Entry>>,
     bytes: usize,
     /// `slowlog-max-len`.
     capacity: usize,
@@ -83,6 +90,9 @@ struct Log {
 
 impl Log {
     fn trim(&mut self, length: usize) {
+        if length == 0 {
+            self.slowest.clear();
+        }
         while (self.entries.len() > length || self.bytes > BYTES_MAX)
             && let Some(oldest) = self.entries.pop_back()
         {
@@ -93,7 +103,8 @@ impl Log {
 
 impl Default for SlowLog {
     fn default() -> Self {
-        let log = Log { entries: VecDeque::new(), bytes: 0, capacity: 128 };
+        let log =
+            Log { entries: VecDeque::new(), slowest: BTreeMap::new(), bytes: 0, capacity: 128 };
         Self { threshold_us: 10_000.into(), added: Counter::default(), log: Mutex::new(log) }
     }
 }
@@ -130,7 +141,7 @@ impl SlowLog {
         })
     }
 
-    /// Adds and returns an entry. `words` may stop after [`WORDS_MAX`] of the command's `count`
+    /// Adds an entry. `words` may stop after [`WORDS_MAX`] of the command's `count`
     /// words.
     pub(crate) fn add(
         &self,
@@ -139,7 +150,8 @@ impl SlowLog {
         duration: Duration,
         peer: &str,
         client_name: &str,
-    ) -> Arc<Entry> {
+    ) {
+        let command = words.spec.name;
         let kept = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
         let mut words: Vec<Bytes> = words.redacted().take(kept).map(shorten).collect();
         if kept < count {
@@ -154,9 +166,23 @@ impl SlowLog {
         let entry = Arc::new(Entry { id, unix_s, order_us, duration, words, peer, client_name });
         self.added.add(1);
         log.bytes += entry.bytes();
-        log.entries.push_front(Arc::clone(&entry));
+        let gives_way =
+            |old: &Arc<Entry>| old.duration < duration || old.unix_s + SLOWEST_REPLACED_S < unix_s;
+        if log.slowest.get(command).is_none_or(gives_way) {
+            log.slowest.insert(command, Arc::clone(&entry));
+        }
+        log.entries.push_front(entry);
         log.trim(log.capacity);
-        entry
+    }
+
+    /// Returns up to `count` entries, and each command's slowest recent one, oldest first.
+    pub(crate) fn newest_and_slowest(&self, count: usize) -> Vec<Arc<Entry>> {
+        let (log, now_s) = (self.lock(), unix_s(SystemTime::now()));
+        let slowest = log.slowest.values().filter(|it| now_s <= it.unix_s + SLOWEST_KEPT_S);
+        let mut entries = Vec::from_iter(log.entries.iter().take(count).chain(slowest).cloned());
+        entries.sort_by_key(|entry| entry.id);
+        entries.dedup_by_key(|entry| entry.id);
+        entries
     }
 
     /// Returns up to `count` entries, newest first.
@@ -253,7 +279,7 @@ mod tests {
         log.set_capacity(usize::MAX);
         let args = [&[0; WORD_BYTES_MAX][..]; WORDS_MAX - 1];
         let words = Words { spec: lookup(b"del").unwrap(), name: b"del", args: &args };
-        (0..10_000).for_each(|_| drop(log.add(words, WORDS_MAX, Duration::ZERO, "", "")));
+        (0..10_000).for_each(|_| log.add(words, WORDS_MAX, Duration::ZERO, "", ""));
         assert!((1_000..BYTES_MAX / 4_096).contains(&log.len()), "{}", log.len());
         assert_eq!(log.newest(1)[0].id, 9_999);
     }

@@ -5,9 +5,6 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use super::top::Top;
 use super::window::KEY_BYTES_MAX;
 
-/// The keys in a node's report. They exceed a reply's, because several nodes are added up.
-const KEYS_MAX: usize = 256;
-
 #[derive(Debug)]
 pub(crate) struct KeyTimes {
     /// The number of keys that a reply lists.
@@ -43,7 +40,7 @@ impl KeyTimes {
 
     /// Returns the keys with the most time.
     pub(crate) fn heaviest(&self) -> impl Iterator<Item = (&[u8], Duration)> {
-        self.keys.heaviest(KEYS_MAX).map(|(key, ns)| (&key[..], Duration::from_nanos(ns)))
+        self.keys.heaviest(usize::MAX).map(|(key, ns)| (&key[..], Duration::from_nanos(ns)))
     }
 
     pub(super) fn add_key(&mut self, key: &[u8], time: Duration) {

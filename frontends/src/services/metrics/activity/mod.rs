@@ -90,15 +90,6 @@ impl ActivityRecorder {
         });
     }
 
-    /// Keeps each command's slowest entry, which may leave the slow log before the window ends.
-    pub(crate) fn record_slow(&self, name: &'static str, entry: &Arc<Entry>) {
-        if self.is_on() {
-            self.update(|state, now| {
-                state.open_windows(now).for_each(|window| window.add_slow(name, entry));
-            });
-        }
-    }
-
     /// Opens a window. Returns false if there are too many.
     pub(crate) fn start(&self, ticket: u64, length: Duration) -> bool {
         self.update(|State { windows, .. }, now| {

@@ -52,7 +52,6 @@ pub(super) struct Window {
     start: Instant,
     pub(super) end: Instant,
     commands: HashMap<&'static str, (u64, Duration)>,
-    slowest: HashMap<&'static str, Arc<Entry>>,
     clients: Top<ClientTally>,
     hosts: Top<HostActivity>,
     read_keys: Top<KeyActivity>,
@@ -65,7 +64,6 @@ impl Window {
             start,
             end: start + length,
             commands: HashMap::new(),
-            slowest: HashMap::new(),
             clients: Top::default(),
             hosts: Top::default(),
             read_keys: Top::default(),
@@ -110,23 +108,18 @@ impl Window {
         });
     }
 
-    pub(super) fn add_slow(&mut self, name: &'static str, entry: &Arc<Entry>) {
-        if self.slowest.get(name).is_none_or(|slowest| slowest.duration < entry.duration) {
-            self.slowest.insert(name, Arc::clone(entry));
-        }
-    }
-
     /// Returns the rates up to `now`. The only node in the result is `node`, with its rate added.
     pub(super) fn report(
         &self,
         now: Instant,
         node: NodeActivity,
-        mut slow_log: Vec<Arc<Entry>>,
+        slow_log: Vec<Arc<Entry>>,
     ) -> Activity {
         let length = now.min(self.end).duration_since(self.start).max(Duration::from_millis(1));
         let rate = |count: u64| count as f64 / length.as_secs_f64();
         let keys = |keys: &Top<KeyActivity>| {
-            let rows = keys.heaviest(ROWS_MAX);
+            // All of them, because the viewer may not be allowed to see the hottest ones.
+            let rows = keys.heaviest(usize::MAX);
             rows.map(|(key, count)| KeyActivity { per_second: rate(count), ..key.clone() })
                 .collect()
         };
@@ -146,9 +139,6 @@ impl Window {
             seconds_per_second: time.div_duration_f64(length),
         });
         let commands_per_second = rate(self.commands.values().map(|(calls, _)| calls).sum());
-        slow_log.extend(self.slowest.values().cloned());
-        slow_log.sort_by_key(|entry| entry.id);
-        slow_log.dedup_by_key(|entry| entry.id);
         Activity {
             slow_log: slow_log.iter().map(|entry| describe(entry, &node.id)).collect(),
             clients: clients.collect(),
