@@ -127,7 +127,7 @@ async fn wait_for_the_store_counts_as_latency() {
     let text = String::from_utf8_lossy(&replies).replace("\r\n", " ");
     assert_contains(
         &text,
-        &["$3 app", "*1 *4 $7 command :", "command - high ", "\n#", "SLOWLOG GET"],
+        &["$3 app", "*1 *4 $7 command :", "command - high ", "\n#", "raftkv cluster top"],
     );
     assert_contains(&text, &["$3 get *4 $5 calls :2 $14 histogram_usec *2 :", ":2 :0 :1 +OK *0"]);
     let number = |name: &str| -> f64 {

@@ -88,16 +88,8 @@ pub(super) async fn run(
         "client" => return run_client(session, shared, client, subcommand, args).await,
         "ft.cursor" => return Box::pin(cursor::run(shared, session, subcommand, &args[1..])).await,
         "info" => info::run(shared, client, args).await,
-        "monitor" => {
-            let covers_cluster = covers_cluster(session, shared, client);
-            return Box::pin(monitor::start(session, shared, client, covers_cluster)).await;
-        }
-        "slowlog" if covers_cluster(session, shared, client) => {
-            Box::pin(slowlog::run_on_all(shared, client, subcommand, args)).await
-        }
-        "hotkeys" => {
-            let covers_cluster = covers_cluster(session, shared, client);
-            Box::pin(hotkeys::run(shared, client, covers_cluster, subcommand, &args[1..])).await
+        "monitor" | "slowlog" | "hotkeys" => {
+            return Box::pin(run_diagnostic(session, shared, client, spec, subcommand, args)).await;
         }
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
         "role" => info::role(shared, client).await,
@@ -120,6 +112,25 @@ pub(super) async fn run(
         "wait" => wait::run(shared, client, args, session.in_exec.is_none()).await,
         "waitaof" => wait::run_aof(shared, client, args, session.in_exec.is_none()).await,
         "pubsub" => pubsub::run(shared, client, session, subcommand, args).await,
+        _ => run_stateless(shared, spec, subcommand, args),
+    }
+    .into()
+}
+
+/// Runs MONITOR, SLOWLOG or HOTKEYS, which cover either this node or the whole cluster.
+async fn run_diagnostic(
+    session: &mut Session,
+    shared: &ServerState,
+    client: &Client,
+    spec: &'static Spec,
+    subcommand: &str,
+    args: &[&[u8]],
+) -> Outcome {
+    let covers_cluster = covers_cluster(session, shared, client);
+    match spec.name {
+        "monitor" => return monitor::start(session, shared, client, covers_cluster).await,
+        "hotkeys" => hotkeys::run(shared, client, covers_cluster, subcommand, &args[1..]).await,
+        _ if covers_cluster => slowlog::run_on_all(shared, client, subcommand, args).await,
         _ => run_stateless(shared, spec, subcommand, args),
     }
     .into()

@@ -99,12 +99,8 @@ pub(super) async fn run(
     let dedup_id = match prepared {
         Ok(dedup_id) => dedup_id,
         Err(error) => {
-            Recorder(context).record(
-                session.db,
-                words,
-                CallStatus::of_error(&error),
-                Duration::ZERO,
-            );
+            let status = CallStatus::of_error(&error);
+            Recorder(context).record(session.db, words, status, Duration::ZERO);
             return Ok(Some(executor.error_reply(&error, slot)));
         }
     };
@@ -148,12 +144,8 @@ pub(super) async fn run(
     if status.is_none() {
         session.login.note_replies(std::slice::from_ref(&reply));
     }
-    Recorder(context).record(
-        session.db,
-        words,
-        status.unwrap_or_else(|| CallStatus::of(&reply)),
-        duration,
-    );
+    let status = status.unwrap_or_else(|| CallStatus::of(&reply));
+    Recorder(context).record(session.db, words, status, duration);
     if has_blocked {
         Box::pin(shared.runtimes.pace()).await;
     }

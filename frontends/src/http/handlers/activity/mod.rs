@@ -73,7 +73,7 @@ pub(crate) async fn activity(
     let user = latest.caller()?.user();
     let memory = memory.filter(|_| user.readable_patterns().eq(caller.user().readable_patterns()));
     let mut all = Activity { window_ms: watch.window_ms, memory, ..merge::reports(reports) };
-    hide(&mut all, Some(user).filter(|_| matches!(confirmed, Ok(Ok(())))));
+    hide(&mut all, matches!(confirmed, Ok(Ok(()))).then_some(user));
     merge::truncate(&mut all, watch.limit as usize);
     Ok(response::json(StatusCode::OK, body::text(&all)?))
 }

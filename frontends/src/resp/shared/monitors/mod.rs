@@ -38,7 +38,7 @@ const LIMIT: OutputLimit = OutputLimit { hard_bytes: 32 << 20, soft_bytes: 0, so
 /// The most memory of the unread lines of all monitors.
 const USAGE_BYTES_MAX: usize = 128 << 20;
 /// How long another member's poll waits for a line. It is well below the timeout of a query.
-const POLL_WAIT: Duration = Duration::from_millis(500);
+const POLL_WAIT: Duration = Duration::from_millis(250);
 
 /// The connections in MONITOR mode.
 #[derive(Debug)]
