@@ -37,6 +37,8 @@ use crate::services::metrics::Occupant;
 const PANICKED: &str = "the request has failed because of a bug in raftkv, and a write may have \
                         taken effect; see the server's log";
 
+const ACTIVITY: &str = "/cluster/activity";
+
 /// A path, the permission that it needs, and its handler.
 type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
 
@@ -61,7 +63,7 @@ const ROUTES: &[Route] = &[
     ("/cluster/reset-clock", Needs::Admin, || post(admin::reset_clock)),
     ("/cluster/skip-entry", Needs::Admin, || post(admin::skip_entry)),
     ("/cluster/status", Needs::Command("cluster", &[b"nodes"]), || get(members::status)),
-    ("/cluster/activity", activity::NEEDS, || get(activity::activity)),
+    (ACTIVITY, activity::NEEDS, || get(activity::activity)),
     ("/cluster/join", Needs::Admin, || post(members::join)),
     ("/cluster/remove", Needs::Admin, || post(members::remove)),
     ("/cluster/promote", Needs::Admin, || post(members::promote)),
@@ -273,9 +275,10 @@ fn check_initiator(head: &Parts, needs: Needs) -> Result<(), Failure> {
     if initiator == Initiator::Trusted || console::is_page(head) {
         return Ok(());
     }
-    let is_console = head.uri.path().starts_with(console::API);
+    let path = head.uri.path();
     match needs {
-        _ if is_console => Err(Failure::ForeignPage),
+        // The activity shows keys, and makes every node work for seconds.
+        _ if path.starts_with(console::API) || path == ACTIVITY => Err(Failure::ForeignPage),
         Needs::Nothing | Needs::Login | Needs::Command(..) if initiator.may_follow_link(head) => {
             Ok(())
         }
