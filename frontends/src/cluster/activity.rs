@@ -25,7 +25,7 @@ pub struct Activity {
     pub read_keys: Vec<KeyActivity>,
     /// The keys that were written most often.
     pub written_keys: Vec<KeyActivity>,
-    /// What fills the memory. Null if the user may not list keys, or no node could tell.
+    /// The memory profile. Null if the user may not list keys, or no node could measure it.
     pub memory: Option<MemoryProfile>,
     /// Entries of the slow logs: each command's slowest recent entry, and then the others.
     pub slow_log: Vec<SlowCommand>,

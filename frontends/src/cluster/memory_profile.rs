@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// What fills the memory. Bytes are those that count toward `maxmemory`.
+/// Memory by database, prefix and key. Bytes are those that count toward `maxmemory`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemoryProfile {
     /// Whether some keys have not been measured yet. If so, the prefixes are estimates, and a large

@@ -31,7 +31,7 @@ const FLUSHED: &str = "a client has flushed or swapped a database";
 /// How often an undo sends the same key before it gives up.
 const ATTEMPTS_MAX: usize = 10;
 
-/// What happens to a key that exists in the cluster.
+/// The treatment of an imported key that already exists in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Existing {
     Keep,

@@ -65,7 +65,7 @@ pub(crate) struct Schedule {
     pub(crate) flushes: Arc<Flushes>,
 }
 
-/// What a backup needs.
+/// The settings, the destination and the node of a scheduled backup.
 struct Target<'a> {
     config: &'a BackupSchedule,
     series: &'a Series,

@@ -29,7 +29,7 @@ pub struct FlushEvent {
     pub requester: Requester,
 }
 
-/// Who has sent an entry's commands, as printable ASCII. Only the entry's proposer knows that.
+/// The sender of an entry's commands, as printable ASCII. Only the entry's proposer knows it.
 #[derive(Clone, Debug, Default)]
 pub struct Requester {
     pub user: Option<String>,

@@ -58,7 +58,7 @@ impl Flushed {
     }
 }
 
-/// What has been recorded, and not taken yet. Its size is bounded.
+/// The audit records that have not been taken yet. Their size is bounded.
 #[derive(Clone, Debug, Default)]
 pub struct AuditTrail {
     /// The commands for the audit log.

@@ -10,7 +10,7 @@ use raftkv_frontends::memory_profile::MemoryProfile;
 pub(super) struct Section {
     pub(super) header: Vec<&'static str>,
     pub(super) rows: Vec<Vec<String>>,
-    /// What to show in place of rows if there are none.
+    /// The text to show in place of rows if there are none.
     pub(super) placeholder: &'static str,
 }
 
@@ -19,7 +19,7 @@ pub(super) struct View {
     pub(super) title: String,
     /// Why a newer report is missing.
     pub(super) failure: Option<String>,
-    /// What the tables omit or estimate.
+    /// Notes on the data that the tables omit or estimate.
     pub(super) notes: Vec<String>,
     /// Each band has one section, or two that a terminal shows side by side.
     pub(super) bands: Vec<Vec<Section>>,
