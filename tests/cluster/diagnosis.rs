@@ -81,6 +81,26 @@ fn slow_log_is_merged_by_time_with_the_same_ids_on_every_node() {
 }
 
 #[test]
+fn slow_log_ids_rise_although_one_clock_is_behind() {
+    let mut cluster = Cluster::stopped(3, &[FORWARD]);
+    let shim = cluster.add_shim();
+    cluster.start_all();
+    let behind = cluster.follower();
+    configure(&cluster, "slowlog-max-len", "10000");
+    configure(&cluster, "slowlog-log-slower-than", "0");
+    shim.set_clock(behind, -3_600_000);
+    // The agent reads from another node each time, and keeps only the entries with new IDs.
+    let mut last_id = 0;
+    for round in 0..9 {
+        cluster.nodes[round % 3].run(&format!("ECHO {round}"));
+        let mut log = echoes(&mut cluster.nodes[round / 3].resp());
+        log.retain(|(id, _)| *id > last_id);
+        assert_eq!(words(&log), round.to_string());
+        last_id = log[0].0;
+    }
+}
+
+#[test]
 fn client_list_filters_the_clients_of_every_node() {
     let cluster = Cluster::ready(3, &[FORWARD]);
     let mut clients = Vec::from_iter(cluster.nodes.iter().map(named_client));

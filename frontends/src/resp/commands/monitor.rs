@@ -35,7 +35,7 @@ pub(super) async fn start(
     if let Some(subscription) = subscription {
         let since = Instant::now();
         subscription.wait_until_started().await;
-        client.set_peer_wait(since.elapsed());
+        client.add_peer_wait(since.elapsed());
     }
     Reply::Ok.into()
 }

@@ -1,7 +1,9 @@
 //! SLOWLOG subcommands, for this node's log or for the merged log of all members.
 //!
-//! Agents find new entries by their rising IDs. In the merged log, an ID is therefore the entry's
-//! time, with the member's position in the low bits. It is the same whichever member is asked.
+//! Agents find new entries by their rising IDs. In the merged log, an ID is the entry's
+//! [number](SlowLog::number_after), with the member's position in the low bits. It is the same
+//! whichever member is asked. A read first learns the highest number of any member, and each member
+//! then numbers its new entries above that. So the IDs rise even if the members' clocks differ.
 
 use std::cmp::Reverse;
 
@@ -50,22 +52,25 @@ pub(super) async fn run_on_all(
                 Ok(count) => count.min(log.capacity()),
                 Err(error) => return error,
             };
-            let text = count.to_string();
-            let query = ("slowlog", &[b"get", text.as_bytes()][..]);
+            let query = ("slowlog", &[&b"last-number"[..]][..]);
+            let numbers = peers.gather(backend, client, query, decode_number).await;
+            let floor = log.last_number(numbers.into_iter().max().unwrap_or(0));
+            let [floor_text, count_text] = [floor.to_string(), count.to_string()];
+            let query = ("slowlog", &[b"get", floor_text.as_bytes(), count_text.as_bytes()][..]);
             let parts = peers.gather(backend, client, query, decode_entries).await;
             let mut entries = Vec::from_iter(parts.into_iter().flatten());
-            entries.extend(own_entries(shared, count));
+            entries.extend(own_entries(shared, floor, count));
             entries.sort_by_key(|entry| Reverse(id_of(entry)));
             entries.truncate(count);
+            // The member that has the highest number may fail before the next read.
+            log.last_number(entries.first().and_then(id_of).unwrap_or(0) / ID_POSITIONS);
             Reply::Array(entries)
         }
         ("len", _) => {
-            let decode = |reply| match reply {
-                Reply::Integer(length) => usize::try_from(length).ok(),
-                _ => None,
-            };
-            let lengths = peers.gather(backend, client, ("slowlog", &[b"len"]), decode).await;
-            integer(lengths.into_iter().fold(log.len(), usize::saturating_add).min(log.capacity()))
+            let lengths =
+                peers.gather(backend, client, ("slowlog", &[b"len"]), decode_number).await;
+            let total = lengths.into_iter().fold(log.len() as u64, u64::saturating_add);
+            integer(total.min(log.capacity() as u64))
         }
         ("reset", _) => {
             log.clear();
@@ -80,8 +85,13 @@ pub(super) async fn run_on_all(
 /// Runs this node's part of another member's [`run_on_all`].
 pub(super) fn run_for_peer(shared: &ServerState, args: &[&[u8]]) -> Reply {
     match args {
-        [b"get", count @ ..] => parse_count(count)
-            .map_or_else(|error| error, |count| Reply::Array(own_entries(shared, count))),
+        [b"last-number"] => integer(shared.metrics.slowlog.last_number(0)),
+        [b"get", floor, count] => match (scanner::integer(floor), parse_count(&[count])) {
+            (Some(floor @ 0..), Ok(count)) => {
+                Reply::Array(own_entries(shared, floor.cast_unsigned(), count))
+            }
+            _ => errors::syntax(),
+        },
         [b"len"] => run(&shared.metrics.slowlog, "len", args),
         [b"reset"] => run(&shared.metrics.slowlog, "reset", args),
         _ => errors::syntax(),
@@ -95,18 +105,24 @@ fn parse_count(args: &[&[u8]]) -> Result<usize, Reply> {
     }
 }
 
-/// Returns this node's newest entries, with the IDs of the merged log.
-fn own_entries(shared: &ServerState, count: usize) -> Vec<Reply> {
+/// Returns this node's newest entries, with the IDs of the merged log. New entries get numbers
+/// above `floor`.
+fn own_entries(shared: &ServerState, floor: u64, count: usize) -> Vec<Reply> {
     let cluster = shared.backend.cluster();
     let position = cluster.members.iter().position(|member| member.id == cluster.node);
     let low_bits = position.unwrap_or(0) as u64 % ID_POSITIONS;
-    let entries = shared.metrics.slowlog.newest(count);
-    entries.iter().map(|entry| show(entry, entry.order_us * ID_POSITIONS + low_bits)).collect()
+    let entries = shared.metrics.slowlog.number_after(floor, count);
+    let id = |number: u64| number.saturating_mul(ID_POSITIONS) | low_bits;
+    entries.iter().map(|(number, entry)| show(entry, id(*number))).collect()
 }
 
-fn id_of(entry: &Reply) -> Option<i64> {
+fn id_of(entry: &Reply) -> Option<u64> {
     let Reply::Array(fields) = entry else { return None };
-    if let Reply::Integer(id) = fields.first()? { Some(*id) } else { None }
+    decode_number(fields.first()?.clone())
+}
+
+fn decode_number(reply: Reply) -> Option<u64> {
+    if let Reply::Integer(number) = reply { number.try_into().ok() } else { None }
 }
 
 fn decode_entries(reply: Reply) -> Option<Vec<Reply>> {

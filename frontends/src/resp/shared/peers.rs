@@ -33,7 +33,7 @@ impl Peers {
         let words = std::iter::once(name.into()).chain(args).collect();
         let started = Instant::now();
         let replies = backend.admin.query_peers(words).await.unwrap_or_default();
-        client.set_peer_wait(started.elapsed());
+        client.add_peer_wait(started.elapsed());
         let (mut parts, mut missing) = (Vec::new(), Vec::new());
         for (member, reply) in replies {
             match reply.and_then(decode) {

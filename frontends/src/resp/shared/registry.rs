@@ -283,8 +283,8 @@ impl Client {
         self.info.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn set_peer_wait(&self, wait: Duration) {
-        self.peer_wait_us.store(wait.as_micros() as u64, Ordering::Relaxed);
+    pub(crate) fn add_peer_wait(&self, wait: Duration) {
+        self.peer_wait_us.fetch_add(wait.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Takes the time for which the finished command has waited for other members' replies.

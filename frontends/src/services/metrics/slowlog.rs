@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -30,7 +30,9 @@ pub(crate) struct Entry {
     pub(crate) id: u64,
     pub(crate) unix_s: u64,
     /// The time that orders the entries of different nodes. It exceeds that of all older entries.
-    pub(crate) order_us: u64,
+    order_us: u64,
+    /// See [`SlowLog::number_after`].
+    number: OnceLock<u64>,
     pub(crate) duration: Duration,
     pub(crate) words: Vec<Bytes>,
     pub(crate) peer: Bytes,
@@ -76,7 +78,7 @@ pub(crate) struct SlowLog {
     log: Mutex<Log>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Log {
     /// Newest first.
     entries: VecDeque<Arc<Entry>>,
@@ -86,6 +88,8 @@ struct Log {
     bytes: usize,
     /// `slowlog-max-len`.
     capacity: usize,
+    /// The highest number of an entry that this node has given out, or has seen on another one.
+    last_number: u64,
 }
 
 impl Log {
@@ -103,8 +107,7 @@ impl Log {
 
 impl Default for SlowLog {
     fn default() -> Self {
-        let log =
-            Log { entries: VecDeque::new(), slowest: BTreeMap::new(), bytes: 0, capacity: 128 };
+        let log = Log { capacity: 128, ..Log::default() };
         Self { threshold_us: 10_000.into(), added: Counter::default(), log: Mutex::new(log) }
     }
 }
@@ -163,7 +166,9 @@ impl SlowLog {
         let log = &mut *self.lock();
         let order_us = log.entries.front().map_or(0, |last| last.order_us + 1).max(now_us as u64);
         let (id, unix_s) = (self.added.total(), unix_s(now));
-        let entry = Arc::new(Entry { id, unix_s, order_us, duration, words, peer, client_name });
+        let number = OnceLock::new();
+        let entry = Entry { id, unix_s, order_us, number, duration, words, peer, client_name };
+        let entry = Arc::new(entry);
         self.added.add(1);
         log.bytes += entry.bytes();
         let gives_way =
@@ -188,6 +193,28 @@ impl SlowLog {
     /// Returns up to `count` entries, newest first.
     pub(crate) fn newest(&self, count: usize) -> Vec<Arc<Entry>> {
         self.lock().entries.iter().take(count).cloned().collect()
+    }
+
+    /// Returns up to `count` entries with their numbers in the cluster's merged log, newest first.
+    ///
+    /// An entry gets its number at the first call after it was added. The number is its time in
+    /// microseconds, but above `floor` and above all earlier numbers, as in a hybrid logical clock.
+    pub(crate) fn number_after(&self, floor: u64, count: usize) -> Vec<(u64, Arc<Entry>)> {
+        let Log { entries, last_number, .. } = &mut *self.lock();
+        *last_number = floor.max(*last_number);
+        let new = entries.iter().take_while(|entry| entry.number.get().is_none()).count();
+        for entry in entries.range(..new).rev() {
+            *last_number = *entry.number.get_or_init(|| entry.order_us.max(*last_number + 1));
+        }
+        let numbered = entries.iter().filter_map(|it| Some((*it.number.get()?, Arc::clone(it))));
+        numbered.take(count).collect()
+    }
+
+    /// Returns the highest number that this node knows, after it has learned of `seen`.
+    pub(crate) fn last_number(&self, seen: u64) -> u64 {
+        let mut log = self.lock();
+        log.last_number = seen.max(log.last_number);
+        log.last_number
     }
 
     pub(crate) fn len(&self) -> usize {
