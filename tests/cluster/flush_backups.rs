@@ -80,7 +80,7 @@ fn keys_are_stored_with_the_writes_just_before_the_flush_and_only_once() {
     cluster.assert_converged();
     let (node, expected) = (&cluster.nodes[leader], json!([[null, 3], [3, 3], [2, 2], [1, 1]]));
     let list = settled(node);
-    assert_eq!((summary(&list), &list["last"]["keys"]), (expected.clone(), &json!(3)));
+    assert_eq!((summary(&list), &list["latest"][0]["keys"]), (expected.clone(), &json!(3)));
     for flush in list["flushes"].as_array().unwrap().iter().rev() {
         assert_eq!(flush["user"], "default");
         assert_says(flush["client"].as_str().unwrap(), "127.0.0.1:");
@@ -100,7 +100,7 @@ fn keys_are_stored_with_the_writes_just_before_the_flush_and_only_once() {
     cluster.nodes[follower].restart();
     cluster.assert_converged();
     let list = settled(&cluster.nodes[follower]);
-    assert_eq!((summary(&list), &list["last"]), (expected, &Value::Null));
+    assert_eq!((summary(&list), &list["latest"]), (expected, &json!([])));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn flushes_in_a_loop_write_few_files_and_displace_no_mistake_or_scheduled_backup
     let stored = summary(&list);
     let stored = stored.as_array().unwrap();
     assert!(stored.contains(&json!([null, 2])) && stored.contains(&json!([2, 3])), "{list}");
-    assert_eq!(list["last"], list["flushes"][0]);
+    assert_eq!(list["latest"][0], list["flushes"][0]);
     let writes = node.log().matches("wrote a backup of the flushed keys").count() as u64;
     assert!(writes <= 3 + started.elapsed().as_secs() / 5, "{writes} files");
     assert_eq!(backups(dir.path()), std::slice::from_ref(&scheduled));
@@ -137,17 +137,22 @@ fn flushes_in_a_loop_write_few_files_and_displace_no_mistake_or_scheduled_backup
     assert_says(&restore(&of_one_database, "--replace").unwrap_err(), "only the database");
 }
 
-#[needs("mount-namespaces")]
-#[test]
-fn on_a_full_disk_only_an_unusual_flush_displaces_scheduled_backups() {
-    let disk = SmallDisk::new(175 * MIB);
+/// Starts a node whose data and backups share a disk, and waits for its first backup.
+fn start_on(disk: &SmallDisk) -> (Cluster, PathBuf) {
     let dir = disk.path().join("backups");
     let flags = ["--backup-dir", text(&dir), "--snapshot-log-bytes=33554432"];
     let mut cluster = Cluster::in_data_dirs(&[disk.path().join("data")], &flags);
     cluster.start_all();
-    let node = &cluster.nodes[0];
-    node.wait_for_write();
-    let scheduled = wait_for("a backup", || backups(&dir).pop());
+    cluster.nodes[0].wait_for_write();
+    (cluster, wait_for("a backup", || backups(&dir).pop()))
+}
+
+#[needs("mount-namespaces")]
+#[test]
+fn on_a_full_disk_only_an_unusual_flush_displaces_scheduled_backups() {
+    let disk = SmallDisk::new(175 * MIB);
+    let (cluster, scheduled) = start_on(&disk);
+    let (node, dir) = (&cluster.nodes[0], disk.path().join("backups"));
     let (mut client, value) = (node.resp(), "x".repeat(MIB / 4));
     let fill = format!("MSET a {value} b {value}");
     // The reserve follows the size of the snapshot, so the later flushes do not change it.
@@ -164,7 +169,7 @@ fn on_a_full_disk_only_an_unusual_flush_displaces_scheduled_backups() {
     node.wait_for_log("deleted a backup");
     let flush = |db: u8| {
         pipeline(node, &format!("SELECT {db}; FLUSHDB"));
-        settled(node)["last"]["bytes"].is_u64()
+        settled(node)["latest"][0]["bytes"].is_u64()
     };
     assert!(!flush(0));
     assert_says(&node.log(), "get no backup on this node: the log and the snapshots need");
@@ -178,20 +183,15 @@ fn on_a_full_disk_only_an_unusual_flush_displaces_scheduled_backups() {
 #[test]
 fn on_a_full_disk_a_small_backup_of_keys_that_took_much_memory_is_written() {
     let disk = SmallDisk::new(175 * MIB);
-    let dir = disk.path().join("backups");
-    let flags = ["--backup-dir", text(&dir), "--snapshot-log-bytes=33554432"];
-    let mut cluster = Cluster::in_data_dirs(&[disk.path().join("data")], &flags);
-    cluster.start_all();
+    let (cluster, _) = start_on(&disk);
     let node = &cluster.nodes[0];
-    node.wait_for_write();
-    wait_for("a backup", || backups(&dir).pop());
     for key in 0..30 {
         let members = String::from_iter((0..5_000).map(|member| format!(" 1 {member}")));
         node.run(&format!("ZADD {key}{members}"));
     }
     fs::write(disk.path().join("filler"), vec![1; 20 * MIB]).unwrap();
     pipeline(node, "FLUSHDB");
-    assert!(settled(node)["last"]["bytes"].is_u64(), "{}", node.log());
+    assert!(settled(node)["latest"][0]["bytes"].is_u64(), "{}", node.log());
 }
 
 #[test]

@@ -31,9 +31,9 @@ pub struct FlushList {
     pub flushes: Vec<Flush>,
     /// The flushes whose backup has yet to be written, newest first.
     pub pending: Vec<Flush>,
-    /// The newest flush since the node started, with or without a backup. A flush of no keys does
-    /// not replace an earlier one.
-    pub last: Option<Flush>,
+    /// The newest FLUSHALL and each database's newest FLUSHDB since the node started, with or
+    /// without a backup, newest first. A flush of no keys does not replace an earlier one.
+    pub latest: Vec<Flush>,
     /// Whether the node has `--backup-dir`. Without it, no flush gets a backup.
     pub has_backup_dir: bool,
 }

@@ -48,7 +48,8 @@ type Frozen = Box<(Origin, View)>;
 #[derive(Debug, Default)]
 pub(crate) struct Flushes {
     backlog: watch::Sender<Backlog<Frozen>>,
-    last: watch::Sender<Option<Flush>>,
+    /// See [`FlushList::latest`].
+    latest: watch::Sender<Vec<Flush>>,
     /// Set if the node has `--backup-dir`. The inner value is set once the cluster id is known.
     series: OnceLock<OnceLock<FlushSeries>>,
 }
@@ -67,8 +68,11 @@ impl Flushes {
                 StoredFlush { db, index: entry.index, keys, time_ms, ..Default::default() };
             let flush = Flush { bytes: None, ..describe(&stored, requester) };
             // A flush of nothing must not hide the one before it, whose backup may have failed.
-            if keys > 0 || self.last.borrow().is_none() {
-                self.last.send_replace(Some(flush.clone()));
+            if keys > 0 || self.latest.borrow().iter().all(|it| it.db != db) {
+                self.latest.send_modify(|latest| {
+                    latest.retain(|it| it.db != db);
+                    latest.insert(0, flush.clone());
+                });
             }
             if keys == 0 || self.series.get().is_none() {
                 effects.garbage.push(Box::new(flushed));
@@ -180,9 +184,9 @@ impl Flushes {
 
     /// Implements [`Admin::flushes`](raftkv_frontends::backend::Admin::flushes).
     pub(crate) async fn list(&self, streams: &Streams) -> Result<FlushList, String> {
-        let mut last = self.last.borrow().clone();
+        let mut latest = self.latest.borrow().clone();
         let Some(series) = self.series()? else {
-            return Ok(FlushList { last, ..FlushList::default() });
+            return Ok(FlushList { latest, ..FlushList::default() });
         };
         // Read before the listing, so that a backup that completes meanwhile is in one of the two.
         let mut pending =
@@ -196,10 +200,10 @@ impl Flushes {
         let stored =
             |it: &Flush| flushes.iter().find(|old| (old.index, old.db) == (it.index, it.db));
         pending.retain(|it| stored(it).is_none());
-        if let Some(last) = &mut last {
-            last.bytes = stored(last).and_then(|it| it.bytes);
+        for flush in &mut latest {
+            flush.bytes = stored(flush).and_then(|it| it.bytes);
         }
-        Ok(FlushList { flushes, pending, last, has_backup_dir: true })
+        Ok(FlushList { flushes, pending, latest, has_backup_dir: true })
     }
 
     /// Starts to stream a stored backup. Without `db`, a FLUSHALL has priority over the largest

@@ -31,9 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Deserialize)]
 struct Listing {
     flushes: Vec<Flush>,
-    #[serde(default)]
     pending: Vec<Flush>,
-    last: Option<Flush>,
+    latest: Vec<Flush>,
 }
 
 /// Returns the flushes that any member knows, and the errors of the members that do not answer.
@@ -96,7 +95,8 @@ async fn ask_group(members: &[Endpoint]) -> Result<(Vec<Flush>, Vec<Error>), Err
         };
         let stored = listing.flushes.into_iter().map(|flush| (flush, Some(node.clone())));
         let pending = listing.pending.into_iter().map(|it| Flush { is_pending: true, ..it });
-        for (mut flush, holder) in stored.chain(pending.chain(listing.last).map(|it| (it, None))) {
+        for (mut flush, holder) in stored.chain(pending.chain(listing.latest).map(|it| (it, None)))
+        {
             flush.shard = node.shard().map(Shard::index);
             let at = flushes.iter().position(|it| it.is_same(&flush)).unwrap_or_else(|| {
                 flushes.push(flush.clone());
