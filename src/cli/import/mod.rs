@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `input`, `survey`, `load` | Read files, check them completely, then write them |
 //! | `restore`, `outcomes` | Write a backup or an archive beside clients' keys, and report it |
+//! | `resume` | Record how far an undo of a flush has come |
 //! | `patterns` | Choose keys with `--match` and `--db` |
 //! | `inventory` | Create or name search indexes, and name whatever else is left out |
 //! | `configuration` | Name the source's users and settings that the cluster lacks |
@@ -38,6 +39,7 @@ pub(crate) mod patterns;
 mod remarks;
 mod repair;
 mod restore;
+pub(crate) mod resume;
 pub(crate) mod source;
 mod state;
 mod steps;
@@ -51,9 +53,11 @@ use crate::output::{self, Report};
 use cluster::Cluster;
 use copy::Origin;
 use input::Input;
+use outcomes::Outcomes;
 use patterns::Patterns;
 use repair::Repairer;
 use restore::Existing;
+use resume::UndoneFlush;
 use source::{Snapshot, Source};
 use steps::Steps;
 use survey::Survey;
@@ -71,8 +75,7 @@ pub(crate) struct ImportOptions {
     pub(crate) replace_all_imports: bool,
     pub(crate) verify: bool,
     pub(crate) skip_unsupported: bool,
-    /// The log index of the flush that `--undo-flush` has chosen.
-    pub(crate) undone_flush: Option<u64>,
+    pub(crate) undone_flush: Option<UndoneFlush>,
 }
 
 impl ImportOptions {
@@ -80,6 +83,11 @@ impl ImportOptions {
         let mut steps = Steps::new(cluster, id, replays, self.replace || self.replace_all_imports);
         steps.replaces_all = self.replace_all_imports;
         steps
+    }
+
+    fn steps_of_saved(&self, cluster: Cluster, survey: &Survey, existing: Existing) -> Steps {
+        let undo = restore::recorded(self.undone_flush, existing);
+        self.steps(cluster, undo.map_or(survey.checksum, |it| it.record_id(&self.patterns)), false)
     }
 
     fn existing(&self, cluster: &Cluster) -> anyhow::Result<Existing> {
@@ -151,7 +159,7 @@ pub(crate) fn import_saved(
     }
     let (input, existing) = (input.matching(&options.patterns), options.existing(&cluster)?);
     let survey = Survey::take(&input, cluster.limits, options.skip_unsupported)?;
-    let mut steps = options.steps(cluster, survey.checksum, false);
+    let mut steps = options.steps_of_saved(cluster, &survey, existing);
     let mut report = restore::run(&mut steps, &input, survey, existing, options.undone_flush)?;
     report.json["index"] = index.into();
     Ok(report)
@@ -165,7 +173,28 @@ pub(crate) fn preview_saved(
 ) -> anyhow::Result<Report> {
     let existing = options.existing(&cluster)?;
     let survey = Survey::take(input, cluster.limits, options.skip_unsupported)?;
-    restore::preview(&mut options.steps(cluster, survey.checksum, false), input, &survey, existing)
+    let mut steps = options.steps_of_saved(cluster, &survey, existing);
+    restore::preview(&mut steps, input, &survey, existing, options.undone_flush)
+}
+
+/// Returns the report of an undo that has nothing to do, because an earlier run has finished it.
+pub(crate) fn report_finished_undo(
+    options: &ImportOptions,
+    cluster: &mut Cluster,
+) -> anyhow::Result<Option<Report>> {
+    let undo = restore::recorded(options.undone_flush, options.existing(cluster)?);
+    let Some(undo) = undo else { return Ok(None) };
+    let state = cluster.import_state(undo.record_id(&options.patterns))?;
+    Ok(undo.finished_ms(&state).map(|time_ms| {
+        let mut json = Outcomes::default().json(&Survey::default());
+        json["already_undone_ms"] = time_ms.into();
+        let text = format!(
+            "nothing was changed, because this flush was already undone at {}. --again \
+             imports its keys once more, including the jobs that have run since",
+            raftkv_archive::timestamp(time_ms)
+        );
+        Report { text, json }
+    }))
 }
 
 /// Copies a running source, and applies its writes until a signal arrives.

@@ -82,6 +82,8 @@ pub(super) struct Outcomes {
     merged: Keys,
     /// The collections that already had all saved elements.
     complete: u64,
+    /// The keys that an earlier run of an undo has completed.
+    pub(super) earlier: u64,
     kept: Keys,
     /// How many of the kept keys stay in spite of `--replace`.
     spared: u64,
@@ -107,16 +109,20 @@ impl Outcomes {
 
     fn expired(&self, survey: &Survey) -> u64 {
         let live = self.written + self.merged.count + self.complete + self.kept.count;
-        survey.keys().saturating_sub(live)
+        survey.keys().saturating_sub(live + self.earlier)
     }
 
-    fn json(&self, survey: &Survey) -> Value {
+    pub(super) fn json(&self, survey: &Survey) -> Value {
         json!({
             "keys": self.written, "kept": self.kept.count, "replaced": self.replaced,
-            "merged": self.merged.count, "complete": self.complete,
+            "merged": self.merged.count, "complete": self.complete, "earlier": self.earlier,
             "libraries": survey.libraries.len(), "expired": self.expired(survey),
             "unsupported": survey.unsupported_keys(),
         })
+    }
+
+    fn describe_earlier(&self) -> Option<String> {
+        (self.earlier > 0).then(|| format!("; an earlier run has completed {} keys", self.earlier))
     }
 
     /// Reports the outcomes that the look-ups predict.
@@ -130,6 +136,7 @@ impl Outcomes {
         text.extend((merged > 0).then(|| format!("; would merge {merged} collections")));
         text.extend((kept > 0).then(|| format!("; would keep {kept} keys that exist")));
         text.extend((expired > 0).then(|| format!("; {expired} keys have expired")));
+        text.extend(self.describe_earlier());
         Report { text, json: self.json(survey) }
     }
 
@@ -146,6 +153,7 @@ impl Outcomes {
         text.extend((merged > 0).then(|| format!("; merged {merged} collections")));
         text.extend((complete > 0).then(|| format!("; {complete} collections lacked nothing")));
         text.extend((expired > 0).then(|| format!("; {expired} keys had expired")));
+        text.extend(self.describe_earlier());
         text.extend((unsupported > 0).then(|| format!("; skipped {unsupported} unsupported keys")));
         text.extend((spared > 0).then(|| {
             format!(

@@ -5,9 +5,8 @@
 //! again as it applies the step, because a client may have created a key in between. With
 //! `--merge` an existing collection is sent too, and the cluster reports what it has done with it.
 //!
-//! A key appears whole or not at all, and nothing is deleted. So a run needs no position: after an
-//! interruption the next one starts from the beginning. It cannot tell what an earlier run has
-//! written, so it brings back the keys and elements that clients have removed since, such as jobs.
+//! A key appears whole or not at all, and nothing is deleted. So after an interruption the next run
+//! can start from the beginning. Only an undo of a flush [resumes](super::resume).
 //!
 //! A client's flush of any database fails the import's record. An undo then begins a new record,
 //! and sends only the refused step again, or the whole key that the step has continued.
@@ -21,13 +20,11 @@ use super::batches::is_full;
 use super::input::{Input, Item};
 use super::load;
 use super::outcomes::{Outcomes, SavedKey};
+use super::resume::{ALL_ITEMS, FLUSHED, Resume, UndoneFlush};
 use super::steps::{Refusal, Steps};
 use super::survey::{Survey, name_of};
 use crate::output::{Report, print_note};
 
-const POSITION: &str = "restore";
-/// The failure that the cluster records for a client's FLUSHALL, FLUSHDB or SWAPDB.
-const FLUSHED: &str = "a client has flushed or swapped a database";
 /// How often an undo sends the same key before it gives up.
 const ATTEMPTS_MAX: usize = 10;
 
@@ -39,67 +36,68 @@ pub(super) enum Existing {
     Replace,
 }
 
+/// Returns the flush, if its undo records its position. `--replace` always writes every key, and a
+/// cluster that cannot merge cannot keep the record either.
+pub(super) fn recorded(undo: Option<UndoneFlush>, existing: Existing) -> Option<UndoneFlush> {
+    undo.filter(|_| existing == Existing::Merge)
+}
+
 /// Reports what [`run`] would do now, and writes nothing.
 pub(super) fn preview(
     steps: &mut Steps,
     input: &Input,
     survey: &Survey,
     existing: Existing,
+    undo: Option<UndoneFlush>,
 ) -> anyhow::Result<Report> {
-    Ok(StepWriter::new(steps, existing, true).add_all(input, survey)?.preview(survey))
+    let resume = Resume::read(steps, recorded(undo, existing), survey.checksum)?;
+    Ok(StepWriter::new(steps, &resume, existing, true).add_all(input, survey)?.preview(survey))
 }
 
-/// Imports the keys. `undone_flush` is the index of the flush that this import undoes.
+/// Imports the keys.
 pub(super) fn run(
     steps: &mut Steps,
     input: &Input,
     mut survey: Survey,
     existing: Existing,
-    undone_flush: Option<u64>,
+    undo: Option<UndoneFlush>,
 ) -> anyhow::Result<Report> {
     if !steps.replaces {
         keep_libraries(steps, &mut survey)?;
     }
     load::load_libraries(steps, &survey)?;
     survey.inventory.create_indexes(&mut steps.cluster)?;
-    steps.attempt(begin)?;
+    let begin = |steps: &mut Steps| {
+        let resume = Resume::read(steps, recorded(undo, existing), survey.checksum)?;
+        resume.begin(steps).map(|()| resume)
+    };
+    let resume = steps.attempt(begin)?;
     // With `--replace`, a new record would forget which keys clients have written meanwhile.
-    let survives_flushes = undone_flush.is_some() && existing != Existing::Replace;
-    let writer = StepWriter { survives_flushes, ..StepWriter::new(steps, existing, false) };
-    let outcomes = match writer.add_all(input, &survey) {
+    let survives_flushes = undo.is_some() && existing != Existing::Replace;
+    let writer = StepWriter::new(steps, &resume, existing, false);
+    let outcomes = match (StepWriter { survives_flushes, ..writer }).add_all(input, &survey) {
         Ok(outcomes) => outcomes,
-        Err(error) if error.is::<api_client::Error>() => {
-            let advice = "the import is incomplete; run the same command again";
-            return Err(error.context(undone_flush.map_or(advice.to_owned(), advise_on_undo)));
-        }
         Err(error) => {
-            if !matches!(error.downcast_ref(), Some(Refusal::Superseded)) {
+            let is_unanswered = error.is::<api_client::Error>();
+            if !is_unanswered && !matches!(error.downcast_ref(), Some(Refusal::Superseded)) {
                 // This frees an incomplete value now. If it fails, the value expires later.
-                let _ = begin(steps).and_then(|()| steps.end());
+                let _ = begin(steps).and_then(|reached| reached.end(steps, 0));
             }
-            return Err(match undone_flush {
-                Some(index) => error.context(advise_on_undo(index)),
+            return Err(match undo {
+                Some(undo) => error.context(format!(
+                    "the undo is incomplete; continue it with --flush {}",
+                    undo.index
+                )),
+                None if is_unanswered => {
+                    error.context("the import is incomplete; run the same command again")
+                }
                 None => error,
             });
         }
     };
-    steps.end()?;
-    Ok(survey
-        .inventory
-        .complete(outcomes.report(input, &survey, existing == Existing::Merge), &mut steps.cluster))
-}
-
-fn advise_on_undo(index: u64) -> String {
-    format!(
-        "the undo is incomplete; repeat it with --flush {index}, which also queues again the \
-         restored jobs that have run since"
-    )
-}
-
-/// Starts the import again, which discards a value that an earlier run has left incomplete.
-fn begin(steps: &mut Steps) -> anyhow::Result<()> {
-    steps.take_over()?;
-    steps.send(StepKind::Begin, POSITION)
+    resume.end(steps, ALL_ITEMS)?;
+    let report = outcomes.report(input, &survey, existing == Existing::Merge);
+    Ok(survey.inventory.complete(report, &mut steps.cluster))
 }
 
 /// Removes from the survey the function libraries that the cluster has.
@@ -123,6 +121,7 @@ fn keep_libraries(steps: &mut Steps, survey: &mut Survey) -> anyhow::Result<()> 
 /// Collects parts into steps.
 struct StepWriter<'a> {
     steps: &'a mut Steps,
+    resume: &'a Resume,
     existing: Existing,
     /// Whether it only looks keys up, and sends no step.
     is_preview: bool,
@@ -140,6 +139,10 @@ struct StepWriter<'a> {
     key_start: u64,
     /// The number of the item that begins the first key in `parts`. All earlier keys are complete.
     done: u64,
+    /// The number of the item that follows the last complete key in `parts`, or before them.
+    collected: u64,
+    /// The number of the item that follows the last key that was counted as skipped.
+    skipped: u64,
     /// The value of `done` at the last flush, and how many attempts have failed there.
     interrupted: Option<(u64, usize)>,
     /// The keys that the cluster has counted as kept in earlier records.
@@ -147,9 +150,10 @@ struct StepWriter<'a> {
 }
 
 impl<'a> StepWriter<'a> {
-    fn new(steps: &'a mut Steps, existing: Existing, is_preview: bool) -> Self {
+    fn new(steps: &'a mut Steps, resume: &'a Resume, existing: Existing, is_preview: bool) -> Self {
         Self {
             steps,
+            resume,
             existing,
             is_preview,
             parts: Vec::new(),
@@ -161,6 +165,8 @@ impl<'a> StepWriter<'a> {
             next_kind: StepKind::Continue,
             key_start: 0,
             done: 0,
+            collected: 0,
+            skipped: 0,
             interrupted: None,
             kept: 0,
         }
@@ -170,7 +176,7 @@ impl<'a> StepWriter<'a> {
         while let Err(error) = self.add_remaining(input, survey) {
             self.recover(error)?;
             self.parts.clear();
-            (self.bytes, self.has_begun) = (0, false);
+            (self.bytes, self.has_begun, self.collected) = (0, false, self.done);
         }
         if !self.is_preview {
             let record = self.steps.state()?.record.context(Refusal::Superseded)?;
@@ -218,6 +224,13 @@ impl<'a> StepWriter<'a> {
 
     /// Adds the part that is the input's item `at`.
     fn add(&mut self, at: u64, mut part: Part) -> anyhow::Result<()> {
+        if self.resume.skips(self.steps.cluster.limits.group_of(&part.key), at) {
+            // After a client's flush, a part of the input is read again.
+            if part.is_last && at >= self.skipped {
+                (self.outcomes.earlier, self.skipped) = (self.outcomes.earlier + 1, at + 1);
+            }
+            return Ok(());
+        }
         if part.is_first || !self.has_begun {
             // The cluster adds only to a value that exists, so a hash begins with a live field.
             self.has_begun = !part.has_expired(self.steps.cluster.time_ms());
@@ -234,6 +247,9 @@ impl<'a> StepWriter<'a> {
         }
         if self.parts.is_empty() {
             self.done = self.key_start;
+        }
+        if part.is_last {
+            self.collected = at + 1;
         }
         self.bytes += part.bytes();
         self.parts.push(part);
@@ -288,7 +304,8 @@ impl<'a> StepWriter<'a> {
         }
         let mut reported = Vec::new();
         if begins || !steps.batches.is_empty() {
-            let groups = steps.send_restored(self.next_kind, POSITION)?;
+            let position = |group| self.resume.position(group, self.collected);
+            let groups = steps.send_step(self.next_kind, position)?;
             reported = Vec::from_iter(groups.into_iter().map(Vec::into_iter));
         }
         self.next_kind = StepKind::Continue;

@@ -37,6 +37,11 @@ impl CombinedState {
         Self { occupied, record: records.into_iter().reduce(merge), groups }
     }
 
+    /// Returns the record of each group.
+    pub(super) fn groups(&self) -> impl Iterator<Item = Option<&Record>> {
+        self.groups.iter().map(Option::as_ref)
+    }
+
     /// Returns the token of each group's last step, or zero if it has no record.
     pub(super) fn tokens(&self) -> Vec<u64> {
         self.groups.iter().map(|it| it.as_ref().map_or(0, |record| record.token)).collect()

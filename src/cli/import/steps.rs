@@ -157,16 +157,6 @@ impl Steps {
         self.send_each(kind, |_| position.to_owned())
     }
 
-    /// Applies the collected parts, and returns for each group the outcomes of the keys that it was
-    /// asked to merge. A group has none if its answer was lost.
-    pub(super) fn send_restored(
-        &mut self,
-        kind: StepKind,
-        position: &str,
-    ) -> anyhow::Result<Vec<Vec<MergeOutcome>>> {
-        self.send_step(kind, |_| position.to_owned())
-    }
-
     pub(super) fn send_each(
         &mut self,
         kind: StepKind,
@@ -175,7 +165,9 @@ impl Steps {
         self.send_step(kind, position).map(drop)
     }
 
-    fn send_step(
+    /// Applies the collected writes, and returns for each group the outcomes of the keys that it
+    /// was asked to merge. A group has none if its answer was lost.
+    pub(super) fn send_step(
         &mut self,
         kind: StepKind,
         position: impl Fn(usize) -> String,

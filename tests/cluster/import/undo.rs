@@ -178,6 +178,62 @@ fn undo_finishes_although_a_client_flushes_its_cache() {
 }
 
 #[test]
+fn repeated_undo_queues_no_job_that_has_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, _) = start_cluster(1, &["--backup-dir", dir.path().to_str().unwrap()]);
+    let node = &cluster.nodes[0];
+    let jobs = || words(run(node, &["LRANGE jobs 0 -1"]));
+    run(node, &["RPUSH jobs a b", "SET session x", "FLUSHALL"]);
+    let flush = format!("--flush={}", undo_json(node, &["--yes"])["flushes"][0]["index"]);
+    // A flush of another database does not make the undo due again.
+    run(node, &["LPOP jobs", "DEL session", "SELECT 1", "SET page html", "FLUSHDB"]);
+    for flags in [&[&*flush][..], &[&flush, "--yes"]] {
+        assert_says(&undo(node, flags).unwrap(), &["already undone", "--again"]);
+    }
+    assert_eq!((&*jobs(), run(node, &["EXISTS session"])), ("b", Value::Integer(0)));
+    undo(node, &[&flush, "--yes", "--again"]).unwrap();
+    assert_eq!(jobs(), "a b");
+    run(node, &["FLUSHALL"]);
+    undo(node, &[&flush, "--yes"]).unwrap();
+    assert_eq!(jobs(), "a b");
+}
+
+#[test]
+fn interrupted_undo_continues_after_the_keys_that_are_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, _) = start_cluster(1, &["--backup-dir", dir.path().to_str().unwrap()]);
+    let (node, job) = (&cluster.nodes[0], "x".repeat(100_000));
+    (0..100).for_each(|number| drop(run(node, &[&format!("RPUSH {number} {job}")])));
+    run(node, &["FLUSHALL", "CONFIG SET maxmemory 5mb"]);
+    assert_says(&undo(node, &["--yes"]).unwrap_err(), &["incomplete", "maxmemory"]);
+    let returned = items(run(node, &["KEYS *"]));
+    assert!((1..100).contains(&returned.len()), "{returned:?}");
+    for key in &returned {
+        run(node, &[&format!("LPOP {}", key.text().unwrap())]);
+    }
+    run(node, &["CONFIG SET maxmemory 100mb"]);
+    let (report, rest) = (undo_json(node, &["--yes"]), 100 - returned.len());
+    let counts = json!([report["earlier"], report["keys"], report["expired"]]);
+    assert_eq!(counts, json!([returned.len(), rest, 0]));
+    assert_eq!(run(node, &["DBSIZE"]), Value::Integer(rest as i64));
+}
+
+#[test]
+fn flush_without_a_backup_is_not_hidden_by_a_flush_of_another_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("before-flush");
+    std::fs::write(&folder, "a file takes the place of the folder").unwrap();
+    let cluster = Cluster::ready(1, &["--backup-dir", dir.path().to_str().unwrap()]);
+    let node = &cluster.nodes[0];
+    run(node, &["SET order paid", "FLUSHALL"]);
+    node.wait_for_log("get no backup on this node");
+    std::fs::remove_file(folder).unwrap();
+    run(node, &["SELECT 1", "SET page html", "FLUSHDB"]);
+    assert_says(&undo(node, &["--yes"]).unwrap_err(), &["the mistake may be", "FLUSHALL"]);
+    assert_says(&undo(node, &["--db=0", "--yes"]).unwrap_err(), &["no stored state precedes"]);
+}
+
+#[test]
 fn undo_from_an_archive_skips_a_flush_of_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().to_str().unwrap();
@@ -217,5 +273,6 @@ fn undo_covers_all_shards_from_the_nodes_and_from_the_archive() {
         let found = cli(&["archive", "find", &archive, "--command=LPOP"]).unwrap_or_default();
         found.matches("LPOP").count() == 2
     });
-    assert_eq!(undo_json(node, &[&archive, "--yes"])["merged"], 2);
+    assert_eq!(undo_json(node, &[&archive, "--yes"])["merged"], 0);
+    assert_eq!(undo_json(node, &[&archive, "--yes", "--again"])["merged"], 2);
 }

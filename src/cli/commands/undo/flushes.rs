@@ -125,6 +125,14 @@ impl Flushes {
         flushes.filter(|it| it.is_stored() || it.keys != Some(0)).collect()
     }
 
+    /// Returns the log time of the last other flush that has emptied all of `dbs`, or zero.
+    pub(super) fn emptied_ms(&self, chosen: &[Flush], dbs: DbSet) -> u64 {
+        let mut others = self.0.iter().filter(|it| !chosen.iter().any(|one| one.is_same(it)));
+        others
+            .find(|it| DbSet::from_iter(it.databases(Some(dbs))) == dbs)
+            .map_or(0, |it| it.time_ms)
+    }
+
     /// As [`Flushes::find`], but fails unless the state before one of them is stored.
     pub(super) fn choose(
         &self,

@@ -19,7 +19,8 @@ use super::remote::Target;
 use super::stored::{Saved, Stored};
 use crate::import::cluster::Cluster;
 use crate::import::input::Input;
-use crate::import::{ImportOptions, import_saved, preview_saved};
+use crate::import::resume::UndoneFlush;
+use crate::import::{ImportOptions, import_saved, preview_saved, report_finished_undo};
 use crate::output::{self, CodedError, Report, print_line, print_note};
 use flushes::{Flush, Flushes, Place};
 
@@ -44,14 +45,19 @@ pub(super) struct UndoArgs {
     /// Otherwise it asks on a terminal, and elsewhere only shows what it would do
     #[arg(long)]
     yes: bool,
+    /// With --undo-flush: import the keys of a flush that has already been undone.
+    ///
+    /// This also queues again the jobs that have run since then
+    #[arg(long, hide_short_help = true)]
+    again: bool,
 }
 
 impl UndoArgs {
     /// Refuses the flags that mean nothing without `--undo-flush`.
     pub(super) fn check(&self) -> Result<(), CodedError> {
-        match self.undo_flush || self.flush.is_none() && !self.yes {
+        match self.undo_flush || self.flush.is_none() && !self.yes && !self.again {
             true => Ok(()),
-            false => Err(CodedError::usage("--flush and --yes need --undo-flush")),
+            false => Err(CodedError::usage("--flush, --again and --yes need --undo-flush")),
         }
     }
 }
@@ -74,9 +80,14 @@ impl Undo<'_> {
         let mut flushes = self.list(&cluster, options.patterns.dbs)?;
         let (chosen, input) = self.read(&mut flushes, &options, cluster.time_ms())?;
         let index = chosen[0].index;
-        options.undone_flush = Some(index);
         let dbs = chosen.iter().flat_map(|flush| flush.databases(options.patterns.dbs)).collect();
         options.patterns.dbs = Some(dbs);
+        options.undone_flush = Some(UndoneFlush {
+            index,
+            first_index: chosen.iter().min_by_key(|it| it.shard).map_or(index, |it| it.index),
+            emptied_ms: flushes.emptied_ms(&chosen, dbs),
+            repeats: self.args.again,
+        });
         let wants_merge = !options.replace && !options.verify;
         options.merge |= wants_merge && cluster.can_merge();
         if wants_merge && !options.merge {
@@ -87,6 +98,9 @@ impl Undo<'_> {
         let connect = || Cluster::connect(&self.target.endpoint()?);
         if !self.target.json {
             print_line(&summary.text);
+        }
+        if let Some(report) = report_finished_undo(&options, &mut connect()?)? {
+            return Ok(with_flushes(report, &summary, true));
         }
         if !self.args.yes && !options.verify {
             let mut preview = preview_saved(&options, &input, connect()?)?;

@@ -9,6 +9,7 @@
 //! foreign = u64: database << 60 | key hash                                ascending
 //! flags   = 1 replays · 2 holds_expiry · 4 has_client_writes · 8 has unshared_until (level 6)
 //!         · 16 has kept (level 6) · 32 has contested_dbs, 64 has part_version (level 11)
+//!         · 128 is_closed (level 11)
 //! ```
 //!
 //! An import that replays commands needs its keys to outlive their deadlines, because a command
@@ -103,6 +104,9 @@ pub struct Record {
     pub(crate) contested_dbs: DbSet,
     /// The version that the latest incomplete value got from its latest part, or zero.
     pub(crate) part_version: Index,
+    /// Whether the record only keeps its position for a later run. It then tracks no writes, so
+    /// that it slows no request, and it does not expire.
+    pub(crate) is_closed: bool,
 }
 
 impl Record {
@@ -158,7 +162,7 @@ impl Record {
         let optional =
             [self.unshared_until, self.kept, self.contested_dbs.0.into(), self.part_version];
         let flags = [self.replays, self.holds_expiry, self.has_client_writes];
-        let flags = flags.into_iter().chain(optional.map(|number| number != 0));
+        let flags = flags.into_iter().chain(optional.map(|it| it != 0)).chain([self.is_closed]);
         output.push(flags.rev().fold(0, |byte, flag| byte << 1 | u8::from(flag)));
         for text in [&self.position[..], self.failure.as_deref().unwrap_or("").as_bytes()] {
             output.extend((text.len() as u32).to_le_bytes());
@@ -173,9 +177,7 @@ impl Record {
         let (token, start, stepped_ms) = (read_u64(input)?, read_u64(input)?, read_u64(input)?);
         let old_dbs = DbSet(u16::from_le_bytes(read_array(input)?));
         let shared_dbs = DbSet(u16::from_le_bytes(read_array(input)?));
-        let [flags @ 0..128] = read_array(input)? else {
-            return Err(corrupt("unknown import flags"));
-        };
+        let [flags] = read_array(input)?;
         let position = read_bytes(input, TEXT_BYTES_MAX)?;
         let failure = String::from_utf8(read_bytes(input, TEXT_BYTES_MAX)?).map_err(corrupt)?;
         let ([count], mut foreign_keys) = (read_array(input)?, BTreeSet::new());
@@ -199,6 +201,7 @@ impl Record {
             unshared_until,
             contested_dbs,
             part_version: optional(64)?,
+            is_closed: flags & 128 != 0,
             foreign_keys,
             token,
             position,
@@ -214,17 +217,17 @@ impl Record {
     }
 }
 
-/// The unfinished imports, by ID.
+/// The records of imports, by ID. Only a look-up by ID and the encoding see the closed ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Imports(BTreeMap<u64, Record>);
 
 impl Imports {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.is_empty() || self.others(None).next().is_none()
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = u64> {
-        self.0.keys().copied()
+        self.0.iter().filter(|(_, record)| !record.is_closed).map(|(id, _)| *id)
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<&Record> {
@@ -259,10 +262,10 @@ impl Imports {
     /// Advances to log time `now`, and returns whether active expiry is on hold. `is_due` tells
     /// whether a deadline has passed, and `fields_due` in which databases that of a hash field has.
     pub(crate) fn advance(&mut self, now: u64, is_due: bool, fields_due: DbSet) -> bool {
-        self.0.retain(|_, record| now < record.stepped_ms.saturating_add(KEPT_MS));
+        self.0.retain(|_, it| it.is_closed || now < it.stepped_ms.saturating_add(KEPT_MS));
         let is_held = now < self.held_until();
         if is_due && !is_held {
-            for record in self.0.values_mut() {
+            for record in self.others_mut(None) {
                 // The expiry of a field gives an old hash a new version.
                 record.shared_dbs.0 |= record.old_dbs.0 & fields_due.0;
                 if record.replays {
@@ -281,24 +284,26 @@ impl Imports {
 
     /// Returns the records of all imports but `own`.
     pub(crate) fn others(&self, own: Option<u64>) -> impl Iterator<Item = &Record> {
-        self.0.iter().filter(move |(id, _)| Some(**id) != own).map(|(_, record)| record)
+        let others = self.0.iter().filter(move |(id, it)| Some(**id) != own && !it.is_closed);
+        others.map(|(_, record)| record)
     }
 
     /// As [`Imports::others`], in the same order.
     pub(crate) fn others_mut(&mut self, own: Option<u64>) -> impl Iterator<Item = &mut Record> {
-        self.0.iter_mut().filter(move |(id, _)| Some(**id) != own).map(|(_, record)| record)
+        let others = self.0.iter_mut().filter(move |(id, it)| Some(**id) != own && !it.is_closed);
+        others.map(|(_, record)| record)
     }
 
     /// Keeps the time since each import's last step when log time moves forward.
     pub(crate) fn follow_log_time(&mut self, forward_ms: u64) {
-        for record in self.0.values_mut() {
+        for record in self.others_mut(None) {
             record.stepped_ms = record.stepped_ms.saturating_add(forward_ms);
         }
     }
 
     /// Fails every import, and ends the hold.
     pub(crate) fn fail_all(&mut self, reason: &str) {
-        self.0.values_mut().for_each(|record| record.fail(reason));
+        self.others_mut(None).for_each(|record| record.fail(reason));
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

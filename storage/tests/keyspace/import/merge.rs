@@ -5,9 +5,10 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::import::MergeOutcome::{self, Complete, Kept, Merged, Written};
 use raftkv_storage::keyspace::import::{self, StepKind};
 use raftkv_storage::keyspace::rdb_file::Part;
+use raftkv_storage::keyspace::script::Speculation;
 
 use super::restore::parts_after;
-use super::{Importer, run};
+use super::{Importer, REFUSED, run, started_at};
 use crate::common::{batch, restart};
 use crate::keyspace_support::Db;
 
@@ -108,4 +109,31 @@ fn entries_that_a_group_has_passed_can_be_claimed() {
     db.script("XLEN k -> 5");
     db.script(&format!(r#"{CLAIM} -> ["0-0" ["2-0" "3-0" "9-0"] []]"#));
     assert!(!db.run("XREADGROUP GROUP g new STREAMS k >").contains("-0"));
+}
+
+#[test]
+fn closed_record_keeps_its_position_and_takes_no_part_in_anything_else() {
+    let (mut db, mut importer) = begin("SET k v");
+    assert_eq!(importer.send(&mut db, StepKind::Close, ""), "OK");
+    db.execute(batch("SET other write; FLUSHALL"));
+    assert_eq!(importer.step(&mut db, "SET k v"), REFUSED);
+    assert_eq!(run(&mut db, import::ids()), "[]");
+    // An open record would keep the leader from reusing its fork for scripts.
+    assert!(Speculation::new(&db.keyspace).suspend());
+
+    // The steps of another import make the cluster forget the open records that are old.
+    let mut other = Importer { id: 2, ..Importer::NEW }.begin(&mut db);
+    db.now += 30 * 24 * 3_600_000;
+    other.step(&mut db, "");
+    restart(&mut db);
+    let record = importer.record(&mut db);
+    assert_eq!((&record.position[..], record.failure), (&b"2"[..], None));
+    assert_eq!(importer.begin(&mut db).step(&mut db, "SET k v"), "OK OK");
+}
+
+#[test]
+fn record_is_not_closed_at_level_10() {
+    let (mut db, mut importer) = started_at(FeatureLevel::V10, "");
+    assert_eq!(importer.send(&mut db, StepKind::Close, ""), "OK");
+    assert_eq!(run(&mut db, import::ids()), "[1]");
 }

@@ -49,6 +49,8 @@ pub(crate) const UNDOES: u64 = 8;
 pub(crate) const PAUSES: u64 = 16;
 /// The step copies keys again that the import has copied before.
 pub(crate) const REPAIRS: u64 = 32;
+/// From feature level 11 on, the step [closes](Record::is_closed) the record.
+pub(crate) const CLOSES: u64 = 64;
 
 pub(crate) const SPECS: &[Spec] = &[
     Spec::read(STATE, "import.state", -2, state).with(&[F::INTERNAL]),
@@ -108,6 +110,7 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
             // An old hash has this entry's version if one of its fields has just expired.
             Record { start: writer.index + 1, old_dbs, ..Record::default() }
         }
+        Some(record) if record.is_closed => return Ok(Reply::Null),
         Some(record) if record.failure.is_none() || flags & UNDOES != 0 => record,
         _ => return Ok(Reply::Null),
     };
@@ -116,6 +119,7 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     record.replays |= record.holds_expiry;
     let level = writer.database.cluster().level;
     record.has_client_writes &= flags & PAUSES == 0 || level.guards_client_writes();
+    record.is_closed = flags & CLOSES != 0 && level.closes_imports();
     if record.holds_expiry {
         writer.expiry_time = 0;
     }
@@ -125,7 +129,7 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     }
     let database = writer.database.change().ok_or(Reply::Null)?;
     database.cluster_mut().imports.insert(id, record);
-    if flags & PAUSES != 0 {
+    if flags & (PAUSES | CLOSES) != 0 {
         database.audit_trail().has_stopped_import = true;
     }
     if tracks_writes && flags & BEGINS != 0 {

@@ -1,8 +1,8 @@
 //! The requests of `raftkv import`, and the check of a request that arrives over HTTP.
 
 use crate::keyspace::commands::internal::import::{
-    BEGINS, CLAIM, END, FLUSH, HOLDS_EXPIRY, MERGE, PAUSES, REPAIRS, REPLACES, RESTORE, STATE,
-    STEP, UNDOES,
+    BEGINS, CLAIM, CLOSES, END, FLUSH, HOLDS_EXPIRY, MERGE, PAUSES, REPAIRS, REPLACES, RESTORE,
+    STATE, STEP, UNDOES,
 };
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::imports::{DbSet, Record};
@@ -33,6 +33,9 @@ pub enum StepKind {
     Undo,
     /// Ends the hold on expiry, and keeps the position.
     Pause,
+    /// Ends it, and leaves a record with only the position, from which [`StepKind::Begin`] can
+    /// start again. It needs feature level 11, and should have no commands.
+    Close,
 }
 
 /// The guard that makes the rest of a batch a step of an import.
@@ -65,6 +68,7 @@ impl Step<'_> {
             StepKind::Repair => REPAIRS,
             StepKind::Undo => UNDOES,
             StepKind::Pause => PAUSES,
+            StepKind::Close => BEGINS | CLOSES,
         };
         let holds = self.holds_expiry && self.kind != StepKind::Pause;
         let flags =
@@ -84,7 +88,7 @@ impl Step<'_> {
 pub struct State {
     /// The databases that have keys.
     pub occupied: DbSet,
-    /// The record of the import, if it is unfinished.
+    /// The record of the import, unless it has ended or expired.
     pub record: Option<Record>,
 }
 
