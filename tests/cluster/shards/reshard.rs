@@ -162,6 +162,15 @@ fn run_partly(old: &Sharded, new: &Sharded, id: u64, pause_ms: u64, count: usize
     }
 }
 
+/// Waits until every group has learned how the attempt has ended. A source that is being copied
+/// serves before that, but refuses the next attempt.
+fn wait_for_decision(old: &Sharded, new: &Sharded) {
+    for node in old.all.nodes.iter().chain(&new.all.nodes) {
+        node.wait_for_alarm("resharding", false);
+        node.wait_for_alarm("awaiting_switch", false);
+    }
+}
+
 #[needs("slow-tests")]
 #[test]
 fn nodes_finish_or_cancel_the_switch_after_the_command_has_died() {
@@ -174,10 +183,7 @@ fn nodes_finish_or_cancel_the_switch_after_the_command_has_died() {
             old.all.nodes[0].wait_for_alarm("resharding", true);
             old.all.nodes[1].cli(&["cluster", "reshard", "--give-up", "--yes"]).unwrap();
         }
-        for node in old.all.nodes.iter().chain(&new.all.nodes) {
-            node.wait_for_alarm("resharding", false);
-            node.wait_for_alarm("awaiting_switch", false);
-        }
+        wait_for_decision(&old, &new);
         assert_eq!(new.resp(0).say("DBSIZE"), "0");
     }
     run_partly(&old, &new, 8, 60_000, 8);
@@ -232,6 +238,7 @@ fn source_that_is_restored_during_the_copy_serves_only_after_the_decision() {
         replace(&mut old.all.nodes[shard], &saved, &[&format!("--shard={shard}")]);
         wait_until("the end of the attempt", || new.resp(0).say("DBSIZE") == "0");
         wait_until("both shards", || (0..2).all(|at| old.resp(at).say("DBSIZE") == "0"));
+        wait_for_decision(&old, &new);
         std::fs::remove_dir_all(saved).unwrap();
     }
     run_partly(&old, &new, 3, 60_000, 3);
