@@ -82,7 +82,7 @@ impl DataDisk {
         }
         let [snapshots, segments] = ["snapshots", "wal"].map(|name| {
             let files = fs::read_dir(self.data_dir.join(name)).into_iter().flatten();
-            Vec::from_iter(files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())))
+            Vec::from_iter(files.filter_map(|file| Some(size_of_file(file.ok()?.metadata().ok()?))))
         });
         let data_bytes = self.data_bytes.load(Ordering::Relaxed);
         Some(self.limits.reserve_bytes(data_bytes, &snapshots, &segments))
@@ -92,6 +92,12 @@ impl DataDisk {
         let disk = rustix::fs::statvfs(&self.data_dir).ok()?;
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
+}
+
+/// Returns the bytes that a file takes. While a log segment is being preallocated, it already takes
+/// blocks, but its length is still zero.
+fn size_of_file(file: fs::Metadata) -> u64 {
+    file.len().max(file.blocks() * 512)
 }
 
 /// The space of deleted backups that the file system has not yet reported as free. Without it,
@@ -224,9 +230,12 @@ impl Space {
 
     /// Returns the free bytes beyond the reserve, or `None` if the backups are on another disk.
     fn surplus_bytes(&self) -> Option<i128> {
-        let reserve = self.disk.reserve_bytes(self.config.location.as_path()?)?;
+        let reserve = || self.disk.reserve_bytes(self.config.location.as_path()?);
         let mut unreported = self.unreported.lock().unwrap_or_else(PoisonError::into_inner);
+        let reserve_before = reserve()?;
         let free = unreported.add_to(self.disk.free_bytes()?, Instant::now());
+        // A file that appears or goes between two readings must not count as both used and needed.
+        let reserve = reserve_before.min(reserve()?);
         Some(i128::from(free) - i128::from(reserve))
     }
 
@@ -381,6 +390,23 @@ mod tests {
         assert_eq!(unreported.add_to(109, now), 119);
         // A snapshot of the file system keeps the space of the third.
         assert_eq!(unreported.add_to(109, now + REPORT_DELAY_MAX), 109);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn segment_that_is_being_preallocated_lowers_the_reserve() {
+        use rustix::fs::{FallocateFlags, fallocate};
+
+        const MIB: u64 = 1 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        let limits =
+            LogLimits { segment_bytes: MIB, threshold_min_bytes: MIB, threshold_max_bytes: MIB };
+        let disk = DataDisk { data_dir: dir.path().into(), limits, data_bytes: Arc::default() };
+        fs::create_dir(dir.path().join("wal")).unwrap();
+        let segment = fs::File::create(dir.path().join("wal/next")).unwrap();
+        assert_eq!(disk.reserve_bytes(dir.path()), Some(4 * MIB));
+        fallocate(segment, FallocateFlags::KEEP_SIZE, 0, MIB).unwrap();
+        assert!(disk.reserve_bytes(dir.path()) <= Some(3 * MIB));
     }
 
     #[test]
