@@ -21,7 +21,7 @@ use raftkv_storage::platform;
 use raftkv_storage::types::{Index, SnapshotMeta};
 use raftkv_support::task;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::flush_backlog::{Backlog, Held};
@@ -35,6 +35,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 9;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
+/// Shorter than the timeout of the command line, so that its user learns the cause.
+const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 const CHUNK_BYTES: u64 = 256 << 10;
 
 /// Returns the pause after an unscheduled backup that took `elapsed`. It keeps the disk idle most
@@ -196,7 +198,10 @@ impl Flushes {
             let (_slot, stored) = (slot, series.list()?);
             anyhow::Ok(Vec::from_iter(stored.iter().map(|it| describe(it, series.requester(it)))))
         });
-        let flushes = listing.await.flatten().map_err(|error| format!("{error:#}"))?;
+        let listing = timeout(LIST_TIMEOUT, listing).await.map_err(|_| {
+            format!("--backup-dir has not answered in {LIST_TIMEOUT:?}; check whether it hangs")
+        })?;
+        let flushes = listing.flatten().map_err(|error| format!("{error:#}"))?;
         let stored =
             |it: &Flush| flushes.iter().find(|old| (old.index, old.db) == (it.index, it.db));
         pending.retain(|it| stored(it).is_none());
