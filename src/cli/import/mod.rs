@@ -86,7 +86,7 @@ impl ImportOptions {
     }
 
     fn steps_of_saved(&self, cluster: Cluster, survey: &Survey, existing: Existing) -> Steps {
-        let undo = restore::recorded(self.undone_flush, existing);
+        let undo = restore::recorded(self.undone_flush.as_ref(), existing);
         self.steps(cluster, undo.map_or(survey.checksum, |it| it.record_id(&self.patterns)), false)
     }
 
@@ -160,7 +160,8 @@ pub(crate) fn import_saved(
     let (input, existing) = (input.matching(&options.patterns), options.existing(&cluster)?);
     let survey = Survey::take(&input, cluster.limits, options.skip_unsupported)?;
     let mut steps = options.steps_of_saved(cluster, &survey, existing);
-    let mut report = restore::run(&mut steps, &input, survey, existing, options.undone_flush)?;
+    let mut report =
+        restore::run(&mut steps, &input, survey, existing, options.undone_flush.as_ref())?;
     report.json["index"] = index.into();
     Ok(report)
 }
@@ -174,7 +175,7 @@ pub(crate) fn preview_saved(
     let existing = options.existing(&cluster)?;
     let survey = Survey::take(input, cluster.limits, options.skip_unsupported)?;
     let mut steps = options.steps_of_saved(cluster, &survey, existing);
-    restore::preview(&mut steps, input, &survey, existing, options.undone_flush)
+    restore::preview(&mut steps, input, &survey, existing, options.undone_flush.as_ref())
 }
 
 /// Returns the report of an undo that has nothing to do, because an earlier run has finished it.
@@ -182,7 +183,7 @@ pub(crate) fn report_finished_undo(
     options: &ImportOptions,
     cluster: &mut Cluster,
 ) -> anyhow::Result<Option<Report>> {
-    let undo = restore::recorded(options.undone_flush, options.existing(cluster)?);
+    let undo = restore::recorded(options.undone_flush.as_ref(), options.existing(cluster)?);
     let Some(undo) = undo else { return Ok(None) };
     let state = cluster.import_state(undo.record_id(&options.patterns))?;
     Ok(undo.finished_ms(&state).map(|time_ms| {

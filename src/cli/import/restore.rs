@@ -38,7 +38,7 @@ pub(super) enum Existing {
 
 /// Returns the flush, if its undo records its position. `--replace` always writes every key, and a
 /// cluster that cannot merge cannot keep the record either.
-pub(super) fn recorded(undo: Option<UndoneFlush>, existing: Existing) -> Option<UndoneFlush> {
+pub(super) fn recorded(undo: Option<&UndoneFlush>, existing: Existing) -> Option<&UndoneFlush> {
     undo.filter(|_| existing == Existing::Merge)
 }
 
@@ -48,7 +48,7 @@ pub(super) fn preview(
     input: &Input,
     survey: &Survey,
     existing: Existing,
-    undo: Option<UndoneFlush>,
+    undo: Option<&UndoneFlush>,
 ) -> anyhow::Result<Report> {
     let resume = Resume::read(steps, recorded(undo, existing), survey.checksum)?;
     Ok(StepWriter::new(steps, &resume, existing, true).add_all(input, survey)?.preview(survey))
@@ -60,7 +60,7 @@ pub(super) fn run(
     input: &Input,
     mut survey: Survey,
     existing: Existing,
-    undo: Option<UndoneFlush>,
+    undo: Option<&UndoneFlush>,
 ) -> anyhow::Result<Report> {
     if !steps.replaces {
         keep_libraries(steps, &mut survey)?;
@@ -84,10 +84,7 @@ pub(super) fn run(
                 let _ = begin(steps).and_then(|reached| reached.end(steps, 0));
             }
             return Err(match undo {
-                Some(undo) => error.context(format!(
-                    "the undo is incomplete; continue it with --flush {}",
-                    undo.index
-                )),
+                Some(undo) => error.context(advise_on_undo(undo, existing)),
                 None if is_unanswered => {
                     error.context("the import is incomplete; run the same command again")
                 }
@@ -98,6 +95,14 @@ pub(super) fn run(
     resume.end(steps, ALL_ITEMS)?;
     let report = outcomes.report(input, &survey, existing == Existing::Merge);
     Ok(survey.inventory.complete(report, &mut steps.cluster))
+}
+
+fn advise_on_undo(undo: &UndoneFlush, existing: Existing) -> String {
+    let effect = match recorded(Some(undo), existing) {
+        Some(_) => "which continues it",
+        None => "which starts over, and queues again the restored jobs that have run since",
+    };
+    format!("the undo is incomplete; repeat it with --flush {}, {effect}", undo.index)
 }
 
 /// Removes from the survey the function libraries that the cluster has.
@@ -224,7 +229,7 @@ impl<'a> StepWriter<'a> {
 
     /// Adds the part that is the input's item `at`.
     fn add(&mut self, at: u64, mut part: Part) -> anyhow::Result<()> {
-        if self.resume.skips(self.steps.cluster.limits.group_of(&part.key), at) {
+        if self.resume.skips(self.steps.cluster.limits.group_of(&part.key), part.db, at) {
             // After a client's flush, a part of the input is read again.
             if part.is_last && at >= self.skipped {
                 (self.outcomes.earlier, self.skipped) = (self.outcomes.earlier + 1, at + 1);

@@ -183,18 +183,20 @@ fn repeated_undo_queues_no_job_that_has_run() {
     let (cluster, _) = start_cluster(1, &["--backup-dir", dir.path().to_str().unwrap()]);
     let node = &cluster.nodes[0];
     let jobs = || words(run(node, &["LRANGE jobs 0 -1"]));
-    run(node, &["RPUSH jobs a b", "SET session x", "FLUSHALL"]);
-    let flush = format!("--flush={}", undo_json(node, &["--yes"])["flushes"][0]["index"]);
-    // A flush of another database does not make the undo due again.
-    run(node, &["LPOP jobs", "DEL session", "SELECT 1", "SET page html", "FLUSHDB"]);
-    for flags in [&[&*flush][..], &[&flush, "--yes"]] {
+    run(node, &["RPUSH jobs a b", "SET session x", "SELECT 1", "SET page html", "FLUSHALL"]);
+    let index = &undo_json(node, &["--db=0", "--yes"])["flushes"][0]["index"];
+    let flush = &*format!("--flush={index}");
+    let imported = |flags: &[&str]| undo_json(node, &[&[flush, "--yes"], flags].concat());
+    run(node, &["LPOP jobs", "DEL session"]);
+    assert_eq!(imported(&[])["keys"], 1, "only database 1 is left to do");
+    for flags in [&[flush][..], &[flush, "--yes"], &[flush, "--db=1"]] {
         assert_says(&undo(node, flags).unwrap(), &["already undone", "--again"]);
     }
+    // A later flush makes only its own database due again, and only once.
+    run(node, &["SELECT 1", "FLUSHDB"]);
+    assert_eq!([&imported(&[])["keys"], &imported(&[])["keys"]], [1, 0]);
     assert_eq!((&*jobs(), run(node, &["EXISTS session"])), ("b", Value::Integer(0)));
-    undo(node, &[&flush, "--yes", "--again"]).unwrap();
-    assert_eq!(jobs(), "a b");
-    run(node, &["FLUSHALL"]);
-    undo(node, &[&flush, "--yes"]).unwrap();
+    imported(&["--again"]);
     assert_eq!(jobs(), "a b");
 }
 
@@ -275,4 +277,11 @@ fn undo_covers_all_shards_from_the_nodes_and_from_the_archive() {
     });
     assert_eq!(undo_json(node, &[&archive, "--yes"])["merged"], 0);
     assert_eq!(undo_json(node, &[&archive, "--yes", "--again"])["merged"], 2);
+
+    // A later flush of one shard does not queue the other shard's job again.
+    let flush = format!("--flush={}", undo_json(node, &[])["flushes"][0]["index"]);
+    in_each("LPOP k");
+    call(&mut sharded.resp(1), "FLUSHALL");
+    undo(node, &[&flush, "--yes"]).unwrap();
+    assert_eq!(in_each("LRANGE k 0 -1").map(words), ["new", "old"]);
 }

@@ -13,6 +13,7 @@ use raftkv_storage::types::Index;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::import::resume::KnownFlush;
 use crate::output::{CodedError, Report, print_note};
 
 /// A client sends a flush to each shard separately. Flushes within this time count as one.
@@ -73,6 +74,11 @@ impl Flush {
         self.is_in_entry_of(other) && self.db == other.db
     }
 
+    pub(super) fn known(&self) -> KnownFlush {
+        let (group, dbs) = (self.shard.unwrap_or(0).into(), self.databases(None).collect());
+        KnownFlush { group, index: self.index, dbs }
+    }
+
     /// Returns the databases that it has emptied, as far as they are `wanted`.
     pub(super) fn databases(&self, wanted: Option<DbSet>) -> impl Iterator<Item = DbIndex> + use<> {
         let own = self.db;
@@ -125,12 +131,9 @@ impl Flushes {
         flushes.filter(|it| it.is_stored() || it.keys != Some(0)).collect()
     }
 
-    /// Returns the log time of the last other flush that has emptied all of `dbs`, or zero.
-    pub(super) fn emptied_ms(&self, chosen: &[Flush], dbs: DbSet) -> u64 {
-        let mut others = self.0.iter().filter(|it| !chosen.iter().any(|one| one.is_same(it)));
-        others
-            .find(|it| DbSet::from_iter(it.databases(Some(dbs))) == dbs)
-            .map_or(0, |it| it.time_ms)
+    /// Returns the flushes that may have removed keys.
+    pub(super) fn known(&self) -> Vec<KnownFlush> {
+        self.0.iter().filter(|it| it.keys != Some(0)).map(Flush::known).collect()
     }
 
     /// As [`Flushes::find`], but fails unless the state before one of them is stored.

@@ -48,7 +48,7 @@ pub(super) struct UndoArgs {
     /// With --undo-flush: import the keys of a flush that has already been undone.
     ///
     /// This also queues again the jobs that have run since then
-    #[arg(long, hide_short_help = true)]
+    #[arg(long, hide_short_help = true, conflicts_with_all = ["replace", "verify"])]
     again: bool,
 }
 
@@ -84,8 +84,9 @@ impl Undo<'_> {
         options.patterns.dbs = Some(dbs);
         options.undone_flush = Some(UndoneFlush {
             index,
-            first_index: chosen.iter().min_by_key(|it| it.shard).map_or(index, |it| it.index),
-            emptied_ms: flushes.emptied_ms(&chosen, dbs),
+            first: chosen.iter().min_by_key(|it| it.shard).unwrap_or(&chosen[0]).known(),
+            dbs,
+            known: flushes.known(),
             repeats: self.args.again,
         });
         let wants_merge = !options.replace && !options.verify;
