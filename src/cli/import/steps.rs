@@ -234,7 +234,7 @@ async fn apply(
         }
         [reply, ..] if *reply == TRANSACTION_OUT_OF_MEMORY => bail!(
             "the data exceeds the cluster's maxmemory. Raise the limit{}, then run the same \
-             command again: it continues where it has stopped",
+             command again",
             if step.holds_expiry { "" } else { ", or add to cache-prefixes or cache-databases" }
         ),
         [error @ Reply::Error(_), ..] => return checked(error.clone()).map(|_| Vec::new()),
