@@ -172,7 +172,7 @@ fn on_a_full_disk_only_an_unusual_flush_displaces_scheduled_backups() {
         settled(node)["latest"][0]["bytes"].is_u64()
     };
     assert!(!flush(0));
-    assert_says(&node.log(), "get no backup on this node: the log and the snapshots need");
+    node.wait_for_log("get no backup on this node: the log and the snapshots need");
     let count = backups(&dir).len();
     assert!(flush(1));
     wait_until("the space of a scheduled backup", || backups(&dir).len() < count);
