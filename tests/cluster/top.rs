@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raftkv_test_support::process::client::{Resp, encode};
+use raftkv_test_support::process::client::{Resp, encode, http_get};
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, Process, assert_says, cli, program, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Process, assert_says, cli, program, wait_for,
+    wait_until,
 };
 use serde_json::Value;
 
@@ -68,6 +69,8 @@ fn one_run_names_the_planted_causes_also_after_a_change_of_leader() {
     let mut admin = proxy.resp();
     fill(&mut admin, "user:", 500, 10);
     fill(&mut admin, "report:", 100, 5_000);
+    // On a busy machine, a follower may need longer to catch up than the command waits.
+    cluster.assert_converged();
     let mut load = Load::default();
     load.add(proxy.resp(), "cron", 1, &[b"EVAL", b"for turn = 1, 1e7 do end", b"0"]);
     for at in 0..10 {
@@ -96,6 +99,21 @@ fn one_run_names_the_planted_causes_also_after_a_change_of_leader() {
     check(follower);
     leader.admin("transfer-leader", &follower.id);
     check(follower);
+}
+
+#[test]
+fn follower_catches_up_before_it_measures_its_memory() {
+    let cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
+    let has_new_key = |round: &usize| {
+        let key = format!("key-{round}");
+        cluster.run(&format!("SET {key} value"));
+        let path = "/cluster/activity?window_ms=100&limit=100";
+        let (_, body) = http_get(cluster.nodes[cluster.follower()].http, path).unwrap();
+        let report: Value = serde_json::from_slice(&body).unwrap();
+        report["memory"].to_string().contains(&key)
+    };
+    // On a busy machine, the follower's wait can time out.
+    assert!((0..10).filter(has_new_key).count() >= 5);
 }
 
 #[test]

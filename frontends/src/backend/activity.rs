@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::User;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::Backend;
+use super::{Backend, barrier};
 use crate::cluster::Role;
 use crate::cluster::activity::{Activity, NodeActivity};
 
@@ -18,6 +19,8 @@ pub(crate) const LIMIT_MAX: u64 = 100;
 pub(crate) const TOO_MANY_VIEWERS: &str = "too many viewers of the activity; retry later";
 /// Shorter than the timeout of a query, so that a busy node is not taken for one that hangs.
 const TIME_LIMIT: Duration = Duration::from_millis(1_800);
+/// How long a node may take to catch up with the leader before it measures its memory.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
 /// The newest entries of the slow log from which a report's are selected.
 const SLOW_ENTRIES_MAX: usize = 1_024;
 
@@ -42,16 +45,23 @@ async fn try_answer(backend: &Backend, words: &[&[u8]]) -> Option<Reply> {
             Some(report) => encode(&report),
             None => Some(Reply::error("ERR the node has restarted or stalled during the window")),
         },
-        [b"memory", rows] => encode(&backend.memory_profile(None, limit(rows)?).await.ok()?),
+        [b"memory", rows] => memory(backend, None, limit(rows)?).await,
         [b"memory", rows, name, patterns @ ..] => {
             // This node's copy of the user may be older than the copy that was checked.
             let users = backend.services.access.in_force()?.users;
             let user = users.get(name)?;
             user.readable_patterns().eq(patterns.iter().copied()).then_some(())?;
-            encode(&backend.memory_profile(Some(user), limit(rows)?).await.ok()?)
+            memory(backend, Some(user), limit(rows)?).await
         }
         _ => None,
     }
+}
+
+/// A follower may not have applied the latest writes, so it first tries a read barrier. Without a
+/// leader, it still reports the data that it has.
+async fn memory(backend: &Backend, user: Option<&User>, limit: usize) -> Option<Reply> {
+    drop(timeout(CATCH_UP_TIMEOUT, barrier::attempt(&*backend.store)).await);
+    encode(&backend.memory_profile(user, limit).await.ok()?)
 }
 
 fn finish(backend: &Backend, ticket: u64, limit: usize) -> Option<Activity> {
