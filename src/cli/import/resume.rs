@@ -36,6 +36,8 @@ pub(crate) struct UndoneFlush {
     pub(crate) index: Index,
     /// The flush in the first of its groups, which is the same whichever group's index was given.
     pub(crate) first: KnownFlush,
+    /// The groups whose keys the input has. The backup of another group may be out of reach.
+    pub(crate) groups: Vec<usize>,
     /// The databases to bring back.
     pub(crate) dbs: DbSet,
     /// All flushes that the nodes or the archive know.
@@ -54,7 +56,8 @@ impl UndoneFlush {
 
     /// Returns the log time of the last step, if earlier runs have left nothing to do.
     pub(super) fn finished_ms(&self, state: &CombinedState) -> Option<u64> {
-        let is_finished = self.positions(state).all(|position| {
+        let mut read = self.positions(state).enumerate().filter(|it| self.groups.contains(&it.0));
+        let is_finished = read.all(|(_, position)| {
             position.items.iter().all(|(db, items)| *items == ALL_ITEMS || !self.dbs.contains(*db))
         });
         is_finished.then_some(state.record.as_ref()?.stepped_ms)
@@ -114,6 +117,8 @@ impl Position {
 pub(super) struct Resume {
     /// The position of each group. There is none unless this is an undo that records its position.
     groups: Vec<Position>,
+    /// The groups and the databases that this run imports.
+    read_groups: Vec<usize>,
     dbs: DbSet,
 }
 
@@ -140,7 +145,7 @@ impl Resume {
                  start from the beginning. That queues again the restored jobs that have run since",
             );
         }
-        Ok(Self { groups, dbs: undo.dbs })
+        Ok(Self { groups, read_groups: undo.groups.clone(), dbs: undo.dbs })
     }
 
     /// Returns whether an earlier run has completed an item, whose key is in `group` and `db`.
@@ -153,6 +158,7 @@ impl Resume {
         let Some(Position { checksum, last_flush, items }) = self.groups.get(group) else {
             return "restore".to_owned();
         };
+        let completed = if self.read_groups.contains(&group) { completed } else { 0 };
         let reached = items.iter().map(|&(db, items)| {
             format!(" {}", if self.dbs.contains(db) { items.max(completed) } else { items })
         });

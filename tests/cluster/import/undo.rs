@@ -1,5 +1,6 @@
 //! `raftkv import` with `--db`, `--merge` and `--undo-flush`.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raftkv_test_support::process::client::Value;
@@ -28,7 +29,7 @@ fn undo_json(node: &Node, flags: &[&str]) -> Json {
     serde_json::from_str(&undo(node, &[flags, &["--json"]].concat()).unwrap()).unwrap()
 }
 
-fn back_up(cluster: &Cluster) -> std::path::PathBuf {
+fn back_up(cluster: &Cluster) -> PathBuf {
     let file = cluster.dir().join("cluster.backup");
     cluster.nodes[0].cli(&["backup", file.to_str().unwrap()]).unwrap();
     file
@@ -284,4 +285,39 @@ fn undo_covers_all_shards_from_the_nodes_and_from_the_archive() {
     call(&mut sharded.resp(1), "FLUSHALL");
     undo(node, &[&flush, "--yes"]).unwrap();
     assert_eq!(in_each("LRANGE k 0 -1").map(words), ["new", "old"]);
+}
+
+/// Returns the folders of flush backups below a directory, in the order of the shards.
+fn flush_folders(dir: &Path) -> Vec<PathBuf> {
+    if dir.ends_with("before-flush") {
+        return vec![dir.to_owned()];
+    }
+    let entries = std::fs::read_dir(dir).into_iter().flatten();
+    let mut folders = Vec::from_iter(entries.flat_map(|it| flush_folders(&it.unwrap().path())));
+    folders.sort();
+    folders
+}
+
+#[test]
+fn repeated_undo_adds_only_the_shard_whose_backup_was_out_of_reach() {
+    for missing in [0, 1] {
+        let dir = tempfile::tempdir().unwrap();
+        let sharded = Sharded::ready(2, 1, &["--backup-dir", dir.path().to_str().unwrap()]);
+        let node = &sharded.all.nodes[0];
+        let say =
+            |shard, line: &str| sharded.resp(shard).say(&line.replace('k', &sharded.key(shard)));
+        for shard in [0, 1] {
+            assert_eq!([say(shard, "RPUSH k job"), say(shard, "FLUSHALL")], ["1", "OK"]);
+        }
+        // The preview waits until both backups are stored.
+        assert_eq!(undo_json(node, &[])["flushes"].as_array().unwrap().len(), 2);
+        let backup = flush_folders(dir.path()).swap_remove(missing.into());
+        let hidden = dir.path().join("hidden");
+        std::fs::rename(&backup, &hidden).unwrap();
+        undo(node, &["--yes"]).unwrap();
+        assert_eq!(say(1 - missing, "LPOP k"), "job");
+        std::fs::rename(&hidden, &backup).unwrap();
+        undo(node, &["--yes"]).unwrap();
+        assert_eq!([say(missing, "LLEN k"), say(1 - missing, "LLEN k")], ["1", "0"]);
+    }
 }

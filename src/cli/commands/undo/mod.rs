@@ -80,11 +80,15 @@ impl Undo<'_> {
         let mut flushes = self.list(&cluster, options.patterns.dbs)?;
         let (chosen, input) = self.read(&mut flushes, &options, cluster.time_ms())?;
         let index = chosen[0].index;
+        // This includes the shards whose backup is out of reach, so that a later run agrees.
+        let in_shards = flushes.find(self.args.flush, options.patterns.dbs);
+        let first = in_shards.into_iter().min_by_key(|it| it.shard).unwrap_or(&chosen[0]).known();
         let dbs = chosen.iter().flat_map(|flush| flush.databases(options.patterns.dbs)).collect();
         options.patterns.dbs = Some(dbs);
         options.undone_flush = Some(UndoneFlush {
             index,
-            first: chosen.iter().min_by_key(|it| it.shard).unwrap_or(&chosen[0]).known(),
+            first,
+            groups: chosen.iter().map(|flush| flush.known().group).collect(),
             dbs,
             known: flushes.known(),
             repeats: self.args.again,
