@@ -87,7 +87,7 @@ impl ImportOptions {
 
     fn steps_of_saved(&self, cluster: Cluster, survey: &Survey, existing: Existing) -> Steps {
         let undo = restore::recorded(self.undone_flush.as_ref(), existing);
-        self.steps(cluster, undo.map_or(survey.checksum, |it| it.record_id(&self.patterns)), false)
+        self.steps(cluster, undo.map_or(survey.checksum, UndoneFlush::record_id), false)
     }
 
     fn existing(&self, cluster: &Cluster) -> anyhow::Result<Existing> {
@@ -185,7 +185,7 @@ pub(crate) fn report_finished_undo(
 ) -> anyhow::Result<Option<Report>> {
     let undo = restore::recorded(options.undone_flush.as_ref(), options.existing(cluster)?);
     let Some(undo) = undo else { return Ok(None) };
-    let state = cluster.import_state(undo.record_id(&options.patterns))?;
+    let state = cluster.import_state(undo.record_id())?;
     Ok(undo.finished_ms(&state).map(|time_ms| {
         let mut json = Outcomes::default().json(&Survey::default());
         json["already_undone_ms"] = time_ms.into();

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use raftkv_storage::keyspace::import::DbSet;
 use raftkv_storage::keyspace::rdb_file::Record;
 use raftkv_storage::keyspace::{DbIndex, glob};
@@ -42,7 +43,7 @@ impl Patterns {
         self.globs.is_empty() || self.globs.iter().any(|it| glob::matches(it, key, &mut steps))
     }
 
-    fn chooses_db(&self, db: impl TryInto<u8>) -> bool {
+    pub(super) fn chooses_db(&self, db: impl TryInto<u8>) -> bool {
         self.dbs.is_none_or(|dbs| DbIndex::new(db).is_some_and(|db| dbs.contains(db)))
     }
 
@@ -57,6 +58,34 @@ impl Patterns {
                 name != INDEX_FIELD || value.first().is_none_or(|db| self.chooses_db(*db))
             }
         }
+    }
+
+    /// Returns whether every key that the patterns of `other` match is known to match one of these.
+    pub(super) fn includes_globs_of(&self, other: &Self) -> bool {
+        self.globs.is_empty()
+            || !other.globs.is_empty() && other.globs.iter().all(|it| self.globs.contains(it))
+    }
+
+    /// Stops choosing these databases. Returns whether any database is still chosen.
+    pub(super) fn remove_dbs(&mut self, is_removed: impl Fn(DbIndex) -> bool) -> bool {
+        let left = DbIndex::all().filter(|db| self.chooses_db(db.get()) && !is_removed(*db));
+        !self.dbs.insert(left.collect()).is_empty()
+    }
+
+    /// Returns one word: the databases with commas, then a colon and Base64 for each pattern.
+    pub(super) fn encode(&self) -> String {
+        let dbs = DbIndex::all().map(DbIndex::get).filter(|db| self.chooses_db(*db));
+        let globs = self.globs.iter().map(|it| format!(":{}", BASE64_STANDARD.encode(it)));
+        Vec::from_iter(dbs.map(|db| db.to_string())).join(",") + &String::from_iter(globs)
+    }
+
+    pub(super) fn decode(word: &str) -> Option<Self> {
+        let mut parts = word.split(':');
+        let dbs = parts.next()?.split(',').map(|db| DbIndex::new(db.parse::<u8>().ok()?));
+        Some(Self {
+            dbs: Some(dbs.collect::<Option<_>>()?),
+            globs: parts.map(|it| BASE64_STANDARD.decode(it).ok()).collect::<Option<_>>()?,
+        })
     }
 
     /// Returns a checksum of the choice, which is zero if everything is chosen.

@@ -20,7 +20,7 @@ use super::batches::is_full;
 use super::input::{Input, Item};
 use super::load;
 use super::outcomes::{Outcomes, SavedKey};
-use super::resume::{ALL_ITEMS, FLUSHED, Resume, UndoneFlush};
+use super::resume::{FLUSHED, Resume, UndoneFlush};
 use super::steps::{Refusal, Steps};
 use super::survey::{Survey, name_of};
 use crate::output::{Report, print_note};
@@ -81,7 +81,7 @@ pub(super) fn run(
             let is_unanswered = error.is::<api_client::Error>();
             if !is_unanswered && !matches!(error.downcast_ref(), Some(Refusal::Superseded)) {
                 // This frees an incomplete value now. If it fails, the value expires later.
-                let _ = begin(steps).and_then(|reached| reached.end(steps, 0));
+                let _ = begin(steps).and_then(|reached| reached.abandon(steps));
             }
             return Err(match undo {
                 Some(undo) => error.context(advise_on_undo(undo, existing)),
@@ -92,7 +92,7 @@ pub(super) fn run(
             });
         }
     };
-    resume.end(steps, ALL_ITEMS)?;
+    resume.finish(steps)?;
     let report = outcomes.report(input, &survey, existing == Existing::Merge);
     Ok(survey.inventory.complete(report, &mut steps.cluster))
 }
@@ -126,7 +126,7 @@ fn keep_libraries(steps: &mut Steps, survey: &mut Survey) -> anyhow::Result<()> 
 /// Collects parts into steps.
 struct StepWriter<'a> {
     steps: &'a mut Steps,
-    resume: &'a Resume,
+    resume: &'a Resume<'a>,
     existing: Existing,
     /// Whether it only looks keys up, and sends no step.
     is_preview: bool,
@@ -155,7 +155,12 @@ struct StepWriter<'a> {
 }
 
 impl<'a> StepWriter<'a> {
-    fn new(steps: &'a mut Steps, resume: &'a Resume, existing: Existing, is_preview: bool) -> Self {
+    fn new(
+        steps: &'a mut Steps,
+        resume: &'a Resume<'a>,
+        existing: Existing,
+        is_preview: bool,
+    ) -> Self {
         Self {
             steps,
             resume,
@@ -229,7 +234,7 @@ impl<'a> StepWriter<'a> {
 
     /// Adds the part that is the input's item `at`.
     fn add(&mut self, at: u64, mut part: Part) -> anyhow::Result<()> {
-        if self.resume.skips(self.steps.cluster.limits.group_of(&part.key), part.db, at) {
+        if self.resume.skips(self.steps.cluster.limits.group_of(&part.key), &part, at) {
             // After a client's flush, a part of the input is read again.
             if part.is_last && at >= self.skipped {
                 (self.outcomes.earlier, self.skipped) = (self.outcomes.earlier + 1, at + 1);

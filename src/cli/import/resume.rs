@@ -4,22 +4,26 @@
 //! that have run since. So a repeated undo skips the keys that an earlier run has completed, and
 //! the record stays after the last step. Any other import of saved data starts from the beginning.
 //!
-//! A position is kept for each database of each Raft group. A later flush removes the keys that
-//! have come back, so the next run imports that database of that group from the beginning.
+//! Each Raft group records the databases and patterns of the finished runs, and how far an
+//! unfinished run has come. A later flush removes the keys that have come back, so the next run
+//! imports that database of that group from the beginning.
 
+use std::fmt;
+
+use anyhow::ensure;
 use raftkv_storage::keyspace::DbIndex;
-use raftkv_storage::keyspace::import::{DbSet, Record, StepKind};
+use raftkv_storage::keyspace::import::{DbSet, POSITION_BYTES_MAX, Record, StepKind};
+use raftkv_storage::keyspace::rdb_file::Part;
 use raftkv_storage::types::Index;
 
 use super::patterns::Patterns;
 use super::state::{CombinedState, recorded};
 use super::steps::Steps;
-use crate::output::print_note;
 
 /// The failure that the cluster records for a client's FLUSHALL, FLUSHDB or SWAPDB.
 pub(super) const FLUSHED: &str = "a client has flushed or swapped a database";
-/// The number of items of a database whose undo has finished.
-pub(super) const ALL_ITEMS: u64 = u64::MAX;
+/// The part of a position that is reserved for its numbers.
+const NUMBERS_BYTES_MAX: usize = 512;
 
 /// A flush that has removed keys from one Raft group.
 #[derive(Clone, Copy, Debug)]
@@ -38,131 +42,179 @@ pub(crate) struct UndoneFlush {
     pub(crate) first: KnownFlush,
     /// The groups whose keys the input has. The backup of another group may be out of reach.
     pub(crate) groups: Vec<usize>,
-    /// The databases to bring back.
-    pub(crate) dbs: DbSet,
+    /// The keys to bring back.
+    pub(crate) patterns: Patterns,
     /// All flushes that the nodes or the archive know.
     pub(crate) known: Vec<KnownFlush>,
-    /// Whether a finished undo is to be repeated.
+    /// Whether the keys of finished runs are to be imported again.
     pub(crate) repeats: bool,
 }
 
 impl UndoneFlush {
-    /// Returns the ID of the record, which depends neither on the source nor on `--db`.
-    pub(super) fn record_id(&self, patterns: &Patterns) -> u64 {
-        let (KnownFlush { group, index, .. }, mut globs) = (self.first, patterns.clone());
-        globs.dbs = None;
-        index.rotate_left(32) ^ group as u64 ^ u64::from(globs.checksum())
+    /// Returns the ID of the record, which depends neither on the source nor on the patterns.
+    pub(super) fn record_id(&self) -> u64 {
+        self.first.index.rotate_left(32) ^ self.first.group as u64
     }
 
     /// Returns the log time of the last step, if earlier runs have left nothing to do.
     pub(super) fn finished_ms(&self, state: &CombinedState) -> Option<u64> {
         let mut read = self.positions(state).enumerate().filter(|it| self.groups.contains(&it.0));
-        let is_finished = read.all(|(_, position)| {
-            position.items.iter().all(|(db, items)| *items == ALL_ITEMS || !self.dbs.contains(*db))
-        });
+        let is_finished = !self.repeats && read.all(|(_, it)| it.has_finished(&self.patterns));
         is_finished.then_some(state.record.as_ref()?.stepped_ms)
     }
 
-    /// Returns each group's recorded position, without the databases that are due again.
+    /// Returns each group's recorded position, without the databases that were flushed since.
     fn positions(&self, state: &CombinedState) -> impl Iterator<Item = Position> {
         state.groups().enumerate().map(|(group, record)| {
             let mut position = record.and_then(Position::parse).unwrap_or_default();
-            let flushes = || self.known.iter().filter(|it| it.group == group);
-            for (db, items) in &mut position.items {
-                let is_flushed =
-                    flushes().any(|it| it.index > position.last_flush && it.dbs.contains(*db));
-                if is_flushed || self.repeats && *items == ALL_ITEMS && self.dbs.contains(*db) {
-                    *items = 0;
-                }
+            let since = position.last_flush;
+            for flush in self.known.iter().filter(|it| it.group == group && it.index > since) {
+                position.last_flush = position.last_flush.max(flush.index);
+                position.finished.retain_mut(|run| run.remove_dbs(|db| flush.dbs.contains(db)));
+                position
+                    .items
+                    .iter_mut()
+                    .filter(|it| flush.dbs.contains(it.0))
+                    .for_each(|it| it.1 = 0);
             }
-            position.last_flush = flushes().map(|it| it.index).fold(position.last_flush, u64::max);
             position
         })
     }
 }
 
-/// How far the undo has come in one group. Its text is `undo CHECKSUM LAST_FLUSH ITEMS...`.
-#[derive(Debug)]
+/// How far the undo has come in one group.
+///
+/// Its text is `undo CHECKSUM LAST_FLUSH ITEMS... FINISHED...`.
+#[derive(Clone, Debug)]
 struct Position {
     /// The checksum of the input whose items are counted.
     checksum: u64,
     /// The index of the group's last flush before the latest run.
     last_flush: Index,
-    /// For each database, the number of the input's first item that may not be complete.
+    /// For each database, the number of the input's items that an unfinished run has completed.
     items: Vec<(DbIndex, u64)>,
+    /// The keys that finished runs have chosen.
+    finished: Vec<Patterns>,
 }
 
 impl Default for Position {
     fn default() -> Self {
-        Self { checksum: 0, last_flush: 0, items: DbIndex::all().map(|db| (db, 0)).collect() }
+        let items = DbIndex::all().map(|db| (db, 0)).collect();
+        Self { checksum: 0, last_flush: 0, items, finished: Vec::new() }
     }
 }
 
 impl Position {
     fn parse(record: &Record) -> Option<Self> {
-        // After any other failure, the position includes the step that has failed.
+        let mut words = recorded(record).1.strip_prefix("undo ")?.split(' ');
+        let mut number = || words.next()?.parse().ok();
+        let (checksum, last_flush) = (number()?, number()?);
+        let mut items = DbIndex::all().map(|db| Some((db, number()?))).collect::<Option<_>>()?;
+        // After any other failure, the counts include the step that has failed.
         if record.failure.as_ref().is_some_and(|failure| failure != FLUSHED) {
-            return None;
+            items = Self::default().items;
         }
-        let words = recorded(record).1.strip_prefix("undo ")?.split(' ');
-        let mut numbers = words.map_while(|word| word.parse().ok());
-        let (checksum, last_flush) = (numbers.next()?, numbers.next()?);
-        let items = DbIndex::all().map(|db| Some((db, numbers.next()?))).collect::<Option<_>>()?;
-        Some(Self { checksum, last_flush, items })
+        let finished = words.map(Patterns::decode).collect::<Option<_>>()?;
+        Some(Self { checksum, last_flush, items, finished })
+    }
+
+    /// Returns whether finished runs have chosen all of these keys.
+    fn has_finished(&self, wanted: &Patterns) -> bool {
+        let runs = || self.finished.iter().filter(|run| run.includes_globs_of(wanted));
+        let mut dbs = DbIndex::all().map(DbIndex::get).filter(|db| wanted.chooses_db(*db));
+        dbs.all(|db| runs().any(|run| run.chooses_db(db)))
+    }
+
+    /// Records that a run with these patterns has completed a number of items.
+    fn advance(&mut self, run: &Patterns, completed: u64) {
+        for (_, items) in self.items.iter_mut().filter(|it| run.chooses_db(it.0.get())) {
+            *items = completed.max(*items);
+        }
+    }
+
+    /// Records that a run has finished, and forgets the earlier runs that it includes.
+    fn finish(&mut self, run: &Patterns) {
+        let is_chosen = |db: DbIndex| run.chooses_db(db.get());
+        self.items.iter_mut().filter(|it| is_chosen(it.0)).for_each(|it| it.1 = 0);
+        if !self.has_finished(run) {
+            self.finished.retain_mut(|it| !run.includes_globs_of(it) || it.remove_dbs(is_chosen));
+            self.finished.push(run.clone());
+        }
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "undo {} {}", self.checksum, self.last_flush)?;
+        self.items.iter().try_for_each(|(_, items)| write!(f, " {items}"))?;
+        self.finished.iter().try_for_each(|run| write!(f, " {}", run.encode()))
     }
 }
 
 /// The point from which an import of saved data continues.
-#[derive(Debug, Default)]
-pub(super) struct Resume {
-    /// The position of each group. There is none unless this is an undo that records its position.
+#[derive(Debug)]
+pub(super) struct Resume<'a> {
+    /// `None` unless this is an undo that records its position.
+    undo: Option<&'a UndoneFlush>,
+    /// The position of each group before this run.
     groups: Vec<Position>,
-    /// The groups and the databases that this run imports.
-    read_groups: Vec<usize>,
-    dbs: DbSet,
 }
 
-impl Resume {
+impl<'a> Resume<'a> {
     /// Reads the records of the groups, and makes the next step follow them. `checksum` is that of
     /// this run's input.
     pub(super) fn read(
         steps: &mut Steps,
-        undo: Option<&UndoneFlush>,
+        undo: Option<&'a UndoneFlush>,
         checksum: u64,
     ) -> anyhow::Result<Self> {
         let state = steps.take_over()?;
-        let Some(undo) = undo else { return Ok(Self::default()) };
-        let (mut groups, mut has_lost_position) = (Vec::from_iter(undo.positions(&state)), false);
-        for position in groups.iter_mut().filter(|it| it.checksum != checksum) {
-            position.checksum = checksum;
-            for (_, items) in position.items.iter_mut().filter(|it| it.1 != ALL_ITEMS) {
-                has_lost_position |= std::mem::take(items) > 0;
+        let Some(undo) = undo else { return Ok(Self { undo, groups: Vec::new() }) };
+        let mut groups = Vec::from_iter(undo.positions(&state));
+        for position in &mut groups {
+            if position.checksum != checksum {
+                ensure!(
+                    undo.repeats || position.items.iter().all(|(_, items)| *items == 0),
+                    "nothing was changed, because an undo of this flush with another source, --db \
+                     or --match is incomplete. Repeat that command first, which continues it. \
+                     --again starts from the beginning instead, and queues again the restored \
+                     jobs that have run since"
+                );
+                (position.checksum, position.items) = (checksum, Position::default().items);
             }
-        }
-        if has_lost_position {
-            print_note(
-                "warning: an interrupted undo had another source or another --db, so its databases \
-                 start from the beginning. That queues again the restored jobs that have run since",
+            let mut at_end = position.clone();
+            at_end.finish(&undo.patterns);
+            ensure!(
+                at_end.to_string().len() + NUMBERS_BYTES_MAX <= POSITION_BYTES_MAX,
+                "nothing was changed, because the cluster records at most {} KiB about the --match \
+                 patterns of one flush; use fewer patterns, or none",
+                POSITION_BYTES_MAX >> 10
             );
         }
-        Ok(Self { groups, read_groups: undo.groups.clone(), dbs: undo.dbs })
+        Ok(Self { undo: Some(undo), groups })
     }
 
-    /// Returns whether an earlier run has completed an item, whose key is in `group` and `db`.
-    pub(super) fn skips(&self, group: usize, db: DbIndex, item: u64) -> bool {
-        self.groups.get(group).is_some_and(|it| item < it.items[usize::from(db.get())].1)
+    /// Returns whether an earlier run has completed the part that is the input's item `item`.
+    pub(super) fn skips(&self, group: usize, part: &Part, item: u64) -> bool {
+        let Some(undo) = self.undo else { return false };
+        let (Position { items, finished, .. }, db) = (&self.groups[group], part.db.get());
+        let has_chosen = |run: &Patterns| run.chooses_db(db) && run.chooses_key(&part.key);
+        item < items[usize::from(db)].1 || !undo.repeats && finished.iter().any(has_chosen)
     }
 
     /// Returns a group's position once this run has completed a number of items.
     pub(super) fn position(&self, group: usize, completed: u64) -> String {
-        let Some(Position { checksum, last_flush, items }) = self.groups.get(group) else {
-            return "restore".to_owned();
-        };
-        let completed = if self.read_groups.contains(&group) { completed } else { 0 };
-        let reached = items.iter().map(|&(db, items)| {
-            format!(" {}", if self.dbs.contains(db) { items.max(completed) } else { items })
-        });
-        format!("undo {checksum} {last_flush}{}", String::from_iter(reached))
+        self.changed(group, |position, run| position.advance(run, completed))
+    }
+
+    /// Returns a group's position, which `change` advances if this run imports the group's keys.
+    fn changed(&self, group: usize, change: impl FnOnce(&mut Position, &Patterns)) -> String {
+        let Some(undo) = self.undo else { return "restore".to_owned() };
+        let mut position = self.groups[group].clone();
+        if undo.groups.contains(&group) {
+            change(&mut position, &undo.patterns);
+        }
+        position.to_string()
     }
 
     /// Starts a new record, which discards a value that an earlier run has left incomplete.
@@ -170,11 +222,20 @@ impl Resume {
         steps.send_each(StepKind::Begin, |group| self.position(group, 0))
     }
 
-    /// Ends the import. An undo leaves its position in the cluster.
-    pub(super) fn end(&self, steps: &mut Steps, completed: u64) -> anyhow::Result<()> {
-        if self.groups.is_empty() {
-            return steps.end();
+    /// Ends an import that has failed. An undo leaves its position in the cluster.
+    pub(super) fn abandon(&self, steps: &mut Steps) -> anyhow::Result<()> {
+        self.end(steps, |group| self.position(group, 0))
+    }
+
+    /// Ends a complete import. An undo leaves its patterns in the cluster.
+    pub(super) fn finish(&self, steps: &mut Steps) -> anyhow::Result<()> {
+        self.end(steps, |group| self.changed(group, Position::finish))
+    }
+
+    fn end(&self, steps: &mut Steps, position: impl Fn(usize) -> String) -> anyhow::Result<()> {
+        match self.undo {
+            Some(_) => steps.send_each(StepKind::Close, position),
+            None => steps.end(),
         }
-        steps.send_each(StepKind::Close, |group| self.position(group, completed))
     }
 }

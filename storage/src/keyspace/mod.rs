@@ -141,7 +141,7 @@ pub mod http {
 
 /// The steps and the replicated progress of `raftkv import`.
 pub mod import {
-    pub use super::db::imports::{DbSet, HOLD_MS, Record};
+    pub use super::db::imports::{DbSet, HOLD_MS, POSITION_BYTES_MAX, Record};
     pub use super::engine::requests::import::{
         KeyOrField, ONE_DATABASE, State, Step, StepKind, check_shard, claim, decode_request, end,
         flush, ids, keys, lasting, merges, owned, owner, state,

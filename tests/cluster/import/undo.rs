@@ -202,6 +202,35 @@ fn repeated_undo_queues_no_job_that_has_run() {
 }
 
 #[test]
+fn undo_skips_the_keys_that_other_patterns_have_brought_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, _) = start_cluster(1, &["--backup-dir", dir.path().to_str().unwrap()]);
+    let (node, queues) = (&cluster.nodes[0], ["mail:now", "mail:later", "reports"]);
+    queues.iter().for_each(|queue| drop(run(node, &[&format!("RPUSH {queue} job")])));
+    run(node, &["FLUSHALL"]);
+    let flush = &*format!("--flush={}", undo_json(node, &[])["flushes"][0]["index"]);
+    // Returns the queues whose job is back, and runs those jobs.
+    let bring_back = |flags: &[&str]| {
+        undo(node, &[&[flush, "--yes"], flags].concat()).unwrap();
+        let has_job = |queue: &&str| run(node, &[&format!("LPOP {queue}")]).text().is_some();
+        Vec::from_iter(queues.into_iter().filter(has_job)).join(" ")
+    };
+    assert_eq!(bring_back(&["--match=*:now"]), "mail:now");
+    assert_eq!(bring_back(&["--match=mail:*"]), "mail:later");
+    assert_eq!(bring_back(&[]), "reports");
+    assert_says(&undo(node, &[flush, "--match=r*"]).unwrap(), &["already undone"]);
+    assert_eq!(bring_back(&["--match=r*", "--again"]), "reports");
+    assert_eq!(bring_back(&[]), "");
+
+    run(node, &["SET other key", "FLUSHDB"]);
+    let many = Vec::from_iter((0..2000).map(|number| format!("--match=customer:{number}:*")));
+    let many = Vec::from_iter(many.iter().map(String::as_str));
+    assert_says(&undo(node, &[&[flush], &many[..]].concat()).unwrap_err(), &["at most 32 KiB"]);
+    assert_eq!(bring_back(&[&["--match=reports"], &many[..1000]].concat()), "reports");
+    assert_eq!(bring_back(&[]), "mail:now mail:later");
+}
+
+#[test]
 fn interrupted_undo_continues_after_the_keys_that_are_back() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, _) = start_cluster(1, &["--backup-dir", dir.path().to_str().unwrap()]);
@@ -215,6 +244,9 @@ fn interrupted_undo_continues_after_the_keys_that_are_back() {
         run(node, &[&format!("LPOP {}", key.text().unwrap())]);
     }
     run(node, &["CONFIG SET maxmemory 100mb"]);
+    // The position counts the items of one input, so it does not apply to other patterns.
+    let refusal = undo(node, &["--yes", "--match=*"]).unwrap_err();
+    assert_says(&refusal, &["nothing was changed", "Repeat that command first", "--again"]);
     let (report, rest) = (undo_json(node, &["--yes"]), 100 - returned.len());
     let counts = json!([report["earlier"], report["keys"], report["expired"]]);
     assert_eq!(counts, json!([returned.len(), rest, 0]));

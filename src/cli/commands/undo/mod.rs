@@ -89,7 +89,7 @@ impl Undo<'_> {
             index,
             first,
             groups: chosen.iter().map(|flush| flush.known().group).collect(),
-            dbs,
+            patterns: options.patterns.clone(),
             known: flushes.known(),
             repeats: self.args.again,
         });

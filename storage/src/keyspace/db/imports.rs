@@ -32,8 +32,10 @@ const KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 const RECORDS_MAX: usize = 256;
 /// How many keys of others an import tracks one by one.
 pub(crate) const FOREIGN_KEYS_MAX: usize = 64;
-/// The limit for a position, and for the text of a failure.
+/// The limit for the text of a failure, and below feature level 11 for a position.
 pub(crate) const TEXT_BYTES_MAX: usize = 1024;
+/// The limit for a position. That of an undo lists the patterns that it has completed.
+pub const POSITION_BYTES_MAX: usize = 32 << 10;
 pub(crate) const STAGING_PREFIX: &str = "raftkv-import:";
 /// The failure of an import that replays commands, after one of its keys was evicted.
 pub const IMPORT_EVICTED: &str = "keys of the import were evicted";
@@ -178,7 +180,7 @@ impl Record {
         let old_dbs = DbSet(u16::from_le_bytes(read_array(input)?));
         let shared_dbs = DbSet(u16::from_le_bytes(read_array(input)?));
         let [flags] = read_array(input)?;
-        let position = read_bytes(input, TEXT_BYTES_MAX)?;
+        let position = read_bytes(input, POSITION_BYTES_MAX)?;
         let failure = String::from_utf8(read_bytes(input, TEXT_BYTES_MAX)?).map_err(corrupt)?;
         let ([count], mut foreign_keys) = (read_array(input)?, BTreeSet::new());
         for _ in 0..count {

@@ -1,11 +1,12 @@
 //! Import steps: order, atomicity, failure, and the record that replicas keep.
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::EntryHeader;
-use raftkv_storage::keyspace::import::{self, HOLD_MS, StepKind};
+use raftkv_storage::keyspace::import::{self, HOLD_MS, POSITION_BYTES_MAX, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 
-use super::{Importer, REFUSED, run, started};
+use super::{Importer, REFUSED, run, started, started_at};
 use crate::common::{batch, reloaded, restart};
 use crate::keyspace_support::Db;
 
@@ -35,13 +36,23 @@ fn repeated_or_superseded_step_changes_nothing() {
 #[test]
 fn malformed_guard_stops_its_step() {
     let (mut db, importer) = started();
-    let long = format!("1 1 2 0 {}", "x".repeat(1025));
+    let long = format!("1 1 2 0 {}", "x".repeat(POSITION_BYTES_MAX + 1));
     // A token that equals its predecessor would let the step apply again.
     for args in ["1 1 0 0 p", "1 1 1 0 p", "1 1 x 0 p", "1 1 2 -1 p", &long] {
         let step = batch(&format!("import.step {args}; INCR n"));
         assert_eq!(run(&mut db, step), "ERR syntax error", "{args}");
     }
     assert_eq!(importer.record(&mut db).token, 1);
+}
+
+#[test]
+fn long_position_needs_level_11_and_survives_a_restart() {
+    let step = |bytes| batch(&format!("import.step 1 1 2 0 {}", "x".repeat(bytes)));
+    assert_eq!(run(&mut started_at(FeatureLevel::V10, "").0, step(1025)), "ERR syntax error");
+    let (mut db, importer) = started();
+    assert_eq!(run(&mut db, step(POSITION_BYTES_MAX)), "OK");
+    restart(&mut db);
+    assert_eq!(importer.record(&mut db).position.len(), POSITION_BYTES_MAX);
 }
 
 #[test]

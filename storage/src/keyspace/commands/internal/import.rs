@@ -13,7 +13,7 @@ use super::cache;
 use super::{import_conflicts, import_queries};
 use crate::keyspace::commands::events;
 use crate::keyspace::db::imports::{
-    DbSet, FOREIGN_KEYS_MAX, Record, STAGING_PREFIX, Scope, TEXT_BYTES_MAX,
+    DbSet, FOREIGN_KEYS_MAX, POSITION_BYTES_MAX, Record, STAGING_PREFIX, Scope, TEXT_BYTES_MAX,
 };
 use crate::keyspace::db::key_id::KeyId;
 use crate::keyspace::db::level::FeatureLevel;
@@ -98,7 +98,9 @@ fn state(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (id, expected, token) = (number(args, 0)?, number(args, 1)?, number(args, 2)?);
     let (flags, position) = (number(args, 3)?, args.at(4));
-    if token == 0 || token == expected || position.len() > TEXT_BYTES_MAX {
+    let level = writer.database.cluster().level;
+    let bytes_max = if level.keeps_long_positions() { POSITION_BYTES_MAX } else { TEXT_BYTES_MAX };
+    if token == 0 || token == expected || position.len() > bytes_max {
         return Err(SYNTAX);
     }
     let mut record = match current(&writer.reader(), id) {
@@ -117,7 +119,6 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     (record.token, record.position, record.stepped_ms) = (token, position.to_vec(), writer.now);
     record.holds_expiry = flags & HOLDS_EXPIRY != 0;
     record.replays |= record.holds_expiry;
-    let level = writer.database.cluster().level;
     record.has_client_writes &= flags & PAUSES == 0 || level.guards_client_writes();
     record.is_closed = flags & CLOSES != 0 && level.closes_imports();
     if record.holds_expiry {
