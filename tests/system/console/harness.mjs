@@ -69,6 +69,10 @@ export async function start(...flags) {
       page.on("pageerror", (error) => faults.push(error.stack));
       page.on("console", (line) => /Policy|Trusted/.test(line.text()) && faults.push(line.text()));
       test.after(async () => {
+        if (test.error && !page.isClosed()) {
+          test.diagnostic(`The page:\n${await page.locator("body").innerText()}`);
+          test.diagnostic(`The last output of raftkv dev:\n${output.slice(-30).join("\n")}`);
+        }
         await page.close();
         assert.deepEqual(faults, []);
       });
