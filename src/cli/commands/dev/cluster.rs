@@ -131,6 +131,8 @@ impl Cluster {
             let flags =
                 flags.chain(shard.iter().flat_map(|it| layout.flags_for(*it, args.grpc_port)));
             let mut flags = Vec::from_iter(flags.flat_map(|(flag, it)| [flag.to_owned(), it]));
+            // The nodes share one machine, so no other leader would be faster for long.
+            flags.push("--keep-slow-leader".to_owned());
             flags.extend(args.common.strict_slots.then(|| "--strict-slots".to_owned()));
             // A restored shard has only its first node as a member.
             if shard.is_some() && at != positions.start {

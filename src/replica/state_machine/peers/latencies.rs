@@ -4,6 +4,9 @@
 //! second counts with its fastest sync and round trip, which excludes queueing, and the wait for a
 //! CPU is measured by a thread that does no other work. A figure is the median of the last seconds,
 //! so that one unusual second neither creates a fault nor hides one.
+//!
+//! In a nearly idle cluster a second has only one sync, which may have waited for other programs.
+//! The medians of equal disks then differ by chance, so a node also keeps a series of single syncs.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,6 +21,9 @@ const CPU_SAMPLES: usize = 4;
 const TRAFFIC_SAMPLES: usize = 2 * MEDIAN_SECONDS;
 /// When a node judges its own disk, a larger batch counts with its time for this many bytes.
 const BATCH_BYTES: u64 = 256 << 10;
+/// A series of syncs is complete with this many, or once they have taken this long in total.
+const SERIES_SYNCS: usize = 16;
+const SERIES_US: u64 = 2_000_000;
 /// A measurement describes the present for this long.
 const FRESH_MS: u64 = 2_500;
 
@@ -117,6 +123,8 @@ struct CpuSample {
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     syncs: Timings,
+    /// The times of the last syncs, without the extra time for a large batch. The newest is last.
+    last_syncs_us: VecDeque<u64>,
     round_trips: BTreeMap<NodeId, Timings>,
     cpu: VecDeque<CpuSample>,
     pub(crate) allowed_millicores: u64,
@@ -127,7 +135,9 @@ impl Meter {
     pub(crate) fn add(&mut self, sample: Sample, now_ms: u64) {
         match sample {
             Sample::Sync { us, bytes } => {
-                self.syncs.add(us, us.saturating_mul(BATCH_BYTES) / bytes.max(BATCH_BYTES), now_ms);
+                let without_load_us = us.saturating_mul(BATCH_BYTES) / bytes.max(BATCH_BYTES);
+                self.syncs.add(us, without_load_us, now_ms);
+                push_bounded(&mut self.last_syncs_us, without_load_us, SERIES_SYNCS);
             }
             Sample::RoundTrip { peer, total_us, waited_us } => {
                 self.round_trips.entry(peer).or_default().add(total_us, waited_us, now_ms);
@@ -194,6 +204,18 @@ impl Meter {
     /// Returns whether a recent sync confirms [`Latencies::sync_us`]. An idle node does not sync.
     pub(crate) fn is_sync_fresh(&self, now_ms: u64) -> bool {
         self.syncs.without_load.is_fresh(now_ms)
+    }
+
+    /// Returns the fastest sync of the latest complete series, if there is one.
+    pub(crate) fn fastest_of_last_syncs_us(&self) -> Option<u64> {
+        let (mut fastest_us, mut total_us) = (u64::MAX, 0_u64);
+        for (count, us) in (1..).zip(self.last_syncs_us.iter().rev()) {
+            (fastest_us, total_us) = (fastest_us.min(*us), total_us.saturating_add(*us));
+            if count == SERIES_SYNCS || total_us >= SERIES_US {
+                return Some(fastest_us);
+            }
+        }
+        None
     }
 
     /// Returns whether a recent poll confirms the longest of [`Latencies::round_trips_us`].

@@ -6,12 +6,13 @@ use raftkv_replica::{Input, Sample, Settings};
 use raftkv_storage::health::Problem;
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::{Cluster, node};
+use raftkv_test_support::random::Random;
 
 /// The measurements of one node. Its links add `network_us` to each round trip.
 #[derive(Clone, Copy)]
 struct Speed {
-    /// `None` for an idle node, which does not sync.
-    sync_us: Option<u64>,
+    syncs_per_s: usize,
+    sync_us: u64,
     batch_bytes: u64,
     network_us: u64,
     stall_us: u64,
@@ -21,7 +22,8 @@ struct Speed {
 }
 
 const FAST: Speed = Speed {
-    sync_us: Some(1_000),
+    syncs_per_s: 20,
+    sync_us: 1_000,
     batch_bytes: 1_000,
     network_us: 500,
     stall_us: 0,
@@ -29,7 +31,8 @@ const FAST: Speed = Speed {
     allowed_millicores: 1_000,
     sent_bytes_per_s: 0,
 };
-const SLOW_DISK: Speed = Speed { sync_us: Some(15_000), ..FAST };
+const IDLE: Speed = Speed { syncs_per_s: 0, ..FAST };
+const SLOW_DISK: Speed = Speed { sync_us: 15_000, ..FAST };
 const FAR: Speed = Speed { network_us: 40_000, ..FAST };
 
 /// Returns a cluster of three that A leads by its priority. C has the second highest.
@@ -51,7 +54,8 @@ fn measure(cluster: &mut Cluster, speeds: [Speed; 3]) {
             Sample::Cpu { stall_us, used_millicores, allowed_millicores },
             Sample::Traffic(speed.sent_bytes_per_s),
         ];
-        samples.extend(speed.sync_us.map(|us| Sample::Sync { us, bytes: speed.batch_bytes }));
+        let sync = Sample::Sync { us: speed.sync_us, bytes: speed.batch_bytes };
+        samples.extend(vec![sync; speed.syncs_per_s]);
         for &(peer, other) in nodes.iter().filter(|(peer, _)| *peer != id) {
             let total_us = speed.network_us + other.network_us;
             samples.push(Sample::RoundTrip { peer, total_us, waited_us: total_us });
@@ -101,7 +105,7 @@ fn leader_hands_over_if_a_write_would_take_well_under_two_thirds_of_the_time() {
     let busy = Speed { network_us: 2_500, ..FAST };
     for (sync_us, expected) in [(12_000, 0), (15_000, 1)] {
         let mut cluster = led_by_a(false);
-        run(&mut cluster, [Speed { sync_us: Some(sync_us), ..busy }, busy, busy], 20);
+        run(&mut cluster, [Speed { sync_us, ..busy }, busy, busy], 20);
         assert_eq!(transfers(&mut cluster).len(), expected, "{sync_us} µs");
     }
 }
@@ -185,8 +189,30 @@ fn distant_leader_with_keep_slow_leader_raises_no_alarm() {
 fn old_slow_syncs_of_an_idle_leader_do_not_move_leadership() {
     let mut cluster = led_by_a(false);
     run(&mut cluster, [SLOW_DISK, FAST, FAST], 1);
-    assert_eq!(run(&mut cluster, [Speed { sync_us: None, ..FAST }; 3], 20), node("A"));
+    assert_eq!(run(&mut cluster, [IDLE; 3], 20), node("A"));
     assert!(cluster.alarms(node("A")).is_empty());
+}
+
+#[test]
+fn equal_disks_with_uneven_syncs_raise_no_alarm_in_a_nearly_idle_cluster() {
+    let (mut cluster, mut random) = (led_by_a(false), Random::for_part(1, "uneven syncs"));
+    for write in 0..200 {
+        // Half of the syncs wait for the writes of other programs.
+        let sync_us = [(); 3].map(|()| random.pick(&[1_000, 1_000, 1_000, 8_000, 20_000, 40_000]));
+        run(&mut cluster, sync_us.map(|sync_us| Speed { syncs_per_s: 1, sync_us, ..FAST }), 1);
+        assert_eq!(run(&mut cluster, [IDLE; 3], write % 4), node("A"), "write {write}");
+        assert!(cluster.ids().into_iter().all(|id| cluster.alarms(id).is_empty()), "write {write}");
+    }
+}
+
+#[test]
+fn slow_disk_of_a_nearly_idle_leader_is_found_sooner_if_it_is_very_slow() {
+    for (sync_us, seconds) in [(15_000, 21), (800_000, 9)] {
+        let mut cluster = led_by_a(false);
+        run(&mut cluster, [FAST; 3], 5);
+        let rare = Speed { syncs_per_s: 1, ..FAST };
+        assert_eq!(run(&mut cluster, [Speed { sync_us, ..rare }, rare, rare], seconds), node("C"));
+    }
 }
 
 #[test]
@@ -243,7 +269,7 @@ fn alarm_of_a_distant_node_with_the_highest_priority_is_marked_as_no_fault() {
 
 #[test]
 fn node_that_every_leader_would_wait_for_raises_an_alarm_without_a_hand_over() {
-    let (disk, cpu) = (Speed { sync_us: Some(30_000), ..FAST }, Speed { stall_us: 30_000, ..FAST });
+    let (disk, cpu) = (Speed { sync_us: 30_000, ..FAST }, Speed { stall_us: 30_000, ..FAST });
     let throttled = Speed { used_millicores: 1_000, ..cpu };
     for (speeds, expected) in [
         ([disk, FAST, FAR], ["slow_disk", "", ""]),

@@ -75,6 +75,12 @@ impl<'a> Comparison<'a> {
         Self { topology, own: meter.without_load(), is_cpu_exhausted: meter.is_cpu_exhausted() }
     }
 
+    /// Returns the comparison in which this node's syncs take at most `sync_us`.
+    pub(super) fn with_own_sync_limit(mut self, sync_us: u64) -> Self {
+        self.own.sync_us = self.own.sync_us.map(|us| us.min(sync_us));
+        self
+    }
+
     fn latencies(&self, id: NodeId) -> Option<&Latencies> {
         if id == self.topology.raft.id() {
             return Some(&self.own);
