@@ -206,6 +206,22 @@ fn equal_disks_with_uneven_syncs_raise_no_alarm_in_a_nearly_idle_cluster() {
 }
 
 #[test]
+fn few_slow_syncs_do_not_turn_a_slight_stall_into_a_slow_cpu() {
+    let (mut cluster, near) = (led_by_a(false), Speed { network_us: 250, ..IDLE });
+    run(&mut cluster, [Speed { syncs_per_s: 20, ..near }; 3], 5);
+    run(&mut cluster, [Speed { syncs_per_s: 1, sync_us: 4_000, ..near }, near, near], 3);
+    assert_eq!(run(&mut cluster, [Speed { stall_us: 1_600, ..near }, near, near], 20), node("A"));
+}
+
+#[test]
+fn idle_node_whose_last_sync_was_fast_takes_leadership_back() {
+    let mut cluster = led_by_a(false);
+    assert_eq!(run(&mut cluster, [SLOW_DISK, FAST, FAST], 10), node("C"));
+    run(&mut cluster, [Speed { syncs_per_s: 1, ..FAST }; 3], 1);
+    assert_eq!(run(&mut cluster, [IDLE; 3], 40), node("A"));
+}
+
+#[test]
 fn slow_disk_of_a_nearly_idle_leader_is_found_sooner_if_it_is_very_slow() {
     for (sync_us, seconds) in [(15_000, 21), (800_000, 9)] {
         let mut cluster = led_by_a(false);

@@ -6,7 +6,7 @@
 //!
 //! - Time counts only while new measurements confirm the deficit, and not during bulk work such as
 //!   a snapshot. Time without a deficit counts backwards.
-//! - A disk counts as slow only if even the fastest of its last syncs shows the deficit.
+//! - A deficit counts only if it remains when the node's disk is judged by its fastest recent sync.
 //! - If the successor of a slow leader turns out slow at once, the load is the probable cause. Each
 //!   such leader in a row waits twice as long as the one before.
 //! - A slow node reports priority zero. It claims its priority
@@ -17,7 +17,7 @@
 use raftkv_raft::{ProgressState, Role, Unfitness};
 use raftkv_storage::health::{Alarm, Problem};
 
-use super::comparison::{Comparison, Deficit, Estimate};
+use super::comparison::{Comparison, Deficit};
 use super::topology::Topology;
 use crate::state_machine::peers::latencies::{Latencies, Meter, Sample};
 
@@ -129,7 +129,7 @@ impl Slowness {
         self.is_slow_now = false;
         match self.compare(topology) {
             None => self.count_fast_time(elapsed_ms),
-            Some(deficit) if self.is_fresh(deficit.cause, topology, now_ms) => {
+            Some(deficit) if self.is_fresh(deficit.cause, now_ms) => {
                 self.count_slow_time(deficit, elapsed_ms, now_ms);
             }
             Some(_) => {}
@@ -154,34 +154,26 @@ impl Slowness {
             return None;
         }
         let comparison = Comparison::new(topology, &self.meter);
-        let own = comparison.estimate(raft.id())?;
-        // A busy event loop makes the round trips of `own` shorter than they are.
+        comparison.estimate(raft.id())?;
+        // A busy event loop makes the round trips of the estimate shorter than they are.
         let round_trip_us = comparison.own_round_trip_us(&self.meter.report());
         self.best_round_trip_us = self.best_round_trip_us.into_iter().chain(round_trip_us).min();
         self.best_sync_us = self.best_sync_us.into_iter().chain(comparison.own_sync_us()).min();
-        self.find_deficit(&comparison, own)
-    }
-
-    fn find_deficit(&self, comparison: &Comparison<'_>, own: Estimate) -> Option<Deficit> {
         let percent = if self.probation_ms > 0 { STILL_SLOW_PERCENT } else { SLOW_PERCENT };
-        let deficit = comparison.deficit(own, percent);
-        deficit.or_else(|| comparison.deficit_for_all(own, percent, self.best_sync_us))
+        let find_deficit = |comparison: &Comparison<'_>| {
+            let own = comparison.estimate(raft.id())?;
+            let deficit = comparison.deficit(own, percent);
+            deficit.or_else(|| comparison.deficit_for_all(own, percent, self.best_sync_us))
+        };
+        let deficit = find_deficit(&comparison)?;
+        let proven_sync_us = self.meter.fastest_of_last_syncs_us().unwrap_or(0);
+        find_deficit(&comparison.with_own_sync_limit(proven_sync_us)).and(Some(deficit))
     }
 
-    /// Returns the deficit that remains if this node's disk counts with its fastest recent sync.
-    fn deficit_of_fastest_sync(&self, topology: Topology<'_>) -> Option<Deficit> {
-        let sync_us = self.meter.fastest_of_last_syncs_us()?;
-        let comparison = Comparison::new(topology, &self.meter).with_own_sync_limit(sync_us);
-        self.find_deficit(&comparison, comparison.estimate(topology.raft.id())?)
-    }
-
-    fn is_fresh(&self, cause: Unfitness, topology: Topology<'_>, now_ms: u64) -> bool {
+    fn is_fresh(&self, cause: Unfitness, now_ms: u64) -> bool {
         !self.is_disturbed
             && match cause {
-                Unfitness::SlowDisk => {
-                    self.meter.is_sync_fresh(now_ms)
-                        && self.deficit_of_fastest_sync(topology).is_some()
-                }
+                Unfitness::SlowDisk => self.meter.is_sync_fresh(now_ms),
                 Unfitness::SlowCpu => self.meter.is_stall_fresh(),
                 _ => self.meter.is_round_trip_fresh(now_ms),
             }
