@@ -122,7 +122,9 @@ impl Outcomes {
     }
 
     fn describe_earlier(&self) -> Option<String> {
-        (self.earlier > 0).then(|| format!("; an earlier run has completed {} keys", self.earlier))
+        let advice = "which only --again imports once more";
+        (self.earlier > 0)
+            .then(|| format!("; an earlier run has completed {} keys, {advice}", self.earlier))
     }
 
     /// Reports the outcomes that the look-ups predict.

@@ -27,6 +27,11 @@ impl Patterns {
         }
     }
 
+    /// Makes the checksum independent of the order of the patterns.
+    pub(crate) fn sort(&mut self) {
+        self.globs.sort();
+    }
+
     /// Returns whether everything is chosen, including the function libraries.
     pub(crate) fn is_empty(&self) -> bool {
         self.chooses_indexes() && self.dbs.is_none()

@@ -62,6 +62,8 @@ pub(super) fn run(
     existing: Existing,
     undo: Option<&UndoneFlush>,
 ) -> anyhow::Result<Report> {
+    // An undo that cannot continue is refused before it creates anything.
+    Resume::read(steps, recorded(undo, existing), survey.checksum)?;
     if !steps.replaces {
         keep_libraries(steps, &mut survey)?;
     }

@@ -8,6 +8,7 @@
 //! unfinished run has come. A later flush removes the keys that have come back, so the next run
 //! imports that database of that group from the beginning.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::ensure;
@@ -23,7 +24,7 @@ use super::steps::Steps;
 /// The failure that the cluster records for a client's FLUSHALL, FLUSHDB or SWAPDB.
 pub(super) const FLUSHED: &str = "a client has flushed or swapped a database";
 /// The part of a position that is reserved for its numbers.
-const NUMBERS_BYTES_MAX: usize = 512;
+const NUMBERS_BYTES_MAX: usize = 768;
 
 /// A flush that has removed keys from one Raft group.
 #[derive(Clone, Copy, Debug)]
@@ -71,51 +72,51 @@ impl UndoneFlush {
             for flush in self.known.iter().filter(|it| it.group == group && it.index > since) {
                 position.last_flush = position.last_flush.max(flush.index);
                 position.finished.retain_mut(|run| run.remove_dbs(|db| flush.dbs.contains(db)));
-                position
-                    .items
-                    .iter_mut()
-                    .filter(|it| flush.dbs.contains(it.0))
-                    .for_each(|it| it.1 = 0);
+                position.unfinished.retain(|db, _| !flush.dbs.contains(*db));
             }
             position
         })
     }
 }
 
-/// How far the undo has come in one group.
-///
-/// Its text is `undo CHECKSUM LAST_FLUSH ITEMS... FINISHED...`.
-#[derive(Clone, Debug)]
-struct Position {
-    /// The checksum of the input whose items are counted.
+/// How far an unfinished run has come in one database.
+#[derive(Clone, Copy, Debug)]
+struct Progress {
+    /// The checksum of the run's input, which includes its patterns.
     checksum: u64,
-    /// The index of the group's last flush before the latest run.
-    last_flush: Index,
-    /// For each database, the number of the input's items that an unfinished run has completed.
-    items: Vec<(DbIndex, u64)>,
-    /// The keys that finished runs have chosen.
-    finished: Vec<Patterns>,
+    /// The number of the input's first item that may not be complete.
+    items: u64,
 }
 
-impl Default for Position {
-    fn default() -> Self {
-        let items = DbIndex::all().map(|db| (db, 0)).collect();
-        Self { checksum: 0, last_flush: 0, items, finished: Vec::new() }
-    }
+/// How far the undo has come in one group.
+///
+/// Its text is `undo LAST_FLUSH DB/CHECKSUM/ITEMS... FINISHED...`.
+#[derive(Clone, Debug, Default)]
+struct Position {
+    /// The index of the group's last flush before the latest run.
+    last_flush: Index,
+    unfinished: BTreeMap<DbIndex, Progress>,
+    /// The keys that finished runs have chosen.
+    finished: Vec<Patterns>,
 }
 
 impl Position {
     fn parse(record: &Record) -> Option<Self> {
         let mut words = recorded(record).1.strip_prefix("undo ")?.split(' ');
-        let mut number = || words.next()?.parse().ok();
-        let (checksum, last_flush) = (number()?, number()?);
-        let mut items = DbIndex::all().map(|db| Some((db, number()?))).collect::<Option<_>>()?;
-        // After any other failure, the counts include the step that has failed.
-        if record.failure.as_ref().is_some_and(|failure| failure != FLUSHED) {
-            items = Self::default().items;
+        let mut position = Self { last_flush: words.next()?.parse().ok()?, ..Self::default() };
+        for word in words {
+            match Vec::from_iter(word.split('/').map_while(|it| it.parse().ok()))[..] {
+                [db, checksum, items] => {
+                    position.unfinished.insert(DbIndex::new(db)?, Progress { checksum, items });
+                }
+                _ => position.finished.push(Patterns::decode(word)?),
+            }
         }
-        let finished = words.map(Patterns::decode).collect::<Option<_>>()?;
-        Some(Self { checksum, last_flush, items, finished })
+        // After any other failure, the progress includes the step that has failed.
+        if record.failure.as_ref().is_some_and(|failure| failure != FLUSHED) {
+            position.unfinished.clear();
+        }
+        Some(position)
     }
 
     /// Returns whether finished runs have chosen all of these keys.
@@ -125,17 +126,18 @@ impl Position {
         dbs.all(|db| runs().any(|run| run.chooses_db(db)))
     }
 
-    /// Records that a run with these patterns has completed a number of items.
-    fn advance(&mut self, run: &Patterns, completed: u64) {
-        for (_, items) in self.items.iter_mut().filter(|it| run.chooses_db(it.0.get())) {
-            *items = completed.max(*items);
+    /// Records how far a run has come in the databases that it has chosen.
+    fn advance(&mut self, run: &Patterns, reached: Progress) {
+        for db in DbIndex::all().filter(|db| run.chooses_db(db.get()) && reached.items > 0) {
+            let progress = self.unfinished.entry(db).or_insert(reached);
+            progress.items = progress.items.max(reached.items);
         }
     }
 
     /// Records that a run has finished, and forgets the earlier runs that it includes.
     fn finish(&mut self, run: &Patterns) {
         let is_chosen = |db: DbIndex| run.chooses_db(db.get());
-        self.items.iter_mut().filter(|it| is_chosen(it.0)).for_each(|it| it.1 = 0);
+        self.unfinished.retain(|db, _| !is_chosen(*db));
         if !self.has_finished(run) {
             self.finished.retain_mut(|it| !run.includes_globs_of(it) || it.remove_dbs(is_chosen));
             self.finished.push(run.clone());
@@ -145,8 +147,10 @@ impl Position {
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "undo {} {}", self.checksum, self.last_flush)?;
-        self.items.iter().try_for_each(|(_, items)| write!(f, " {items}"))?;
+        write!(f, "undo {}", self.last_flush)?;
+        for (db, Progress { checksum, items }) in &self.unfinished {
+            write!(f, " {}/{checksum}/{items}", db.get())?;
+        }
         self.finished.iter().try_for_each(|run| write!(f, " {}", run.encode()))
     }
 }
@@ -158,6 +162,7 @@ pub(super) struct Resume<'a> {
     undo: Option<&'a UndoneFlush>,
     /// The position of each group before this run.
     groups: Vec<Position>,
+    checksum: u64,
 }
 
 impl<'a> Resume<'a> {
@@ -169,19 +174,21 @@ impl<'a> Resume<'a> {
         checksum: u64,
     ) -> anyhow::Result<Self> {
         let state = steps.take_over()?;
-        let Some(undo) = undo else { return Ok(Self { undo, groups: Vec::new() }) };
+        let Some(undo) = undo else { return Ok(Self { undo, groups: Vec::new(), checksum }) };
         let mut groups = Vec::from_iter(undo.positions(&state));
-        for position in &mut groups {
-            if position.checksum != checksum {
-                ensure!(
-                    undo.repeats || position.items.iter().all(|(_, items)| *items == 0),
-                    "nothing was changed, because an undo of this flush with another source, --db \
-                     or --match is incomplete. Repeat that command first, which continues it. \
-                     --again starts from the beginning instead, and queues again the restored \
-                     jobs that have run since"
-                );
-                (position.checksum, position.items) = (checksum, Position::default().items);
-            }
+        for (_, position) in (0..).zip(&mut groups).filter(|it| undo.groups.contains(&it.0)) {
+            let is_of_other_input = |db: &DbIndex, progress: &mut Progress| {
+                undo.patterns.chooses_db(db.get()) && progress.checksum != checksum
+            };
+            let lost = position.unfinished.extract_if(.., is_of_other_input).count();
+            ensure!(
+                lost == 0 || undo.repeats,
+                "nothing was changed, because an incomplete undo of this flush had another --db, \
+                 --match or source, or could read the backups of other shards. Repeat that undo \
+                 first, which continues it. If that is not possible, --again starts the chosen \
+                 databases from the beginning, and queues again the restored jobs that have run \
+                 since"
+            );
             let mut at_end = position.clone();
             at_end.finish(&undo.patterns);
             ensure!(
@@ -191,20 +198,23 @@ impl<'a> Resume<'a> {
                 POSITION_BYTES_MAX >> 10
             );
         }
-        Ok(Self { undo: Some(undo), groups })
+        Ok(Self { undo: Some(undo), groups, checksum })
     }
 
     /// Returns whether an earlier run has completed the part that is the input's item `item`.
     pub(super) fn skips(&self, group: usize, part: &Part, item: u64) -> bool {
         let Some(undo) = self.undo else { return false };
-        let (Position { items, finished, .. }, db) = (&self.groups[group], part.db.get());
-        let has_chosen = |run: &Patterns| run.chooses_db(db) && run.chooses_key(&part.key);
-        item < items[usize::from(db)].1 || !undo.repeats && finished.iter().any(has_chosen)
+        let Position { unfinished, finished, .. } = &self.groups[group];
+        let has_chosen =
+            |run: &Patterns| run.chooses_db(part.db.get()) && run.chooses_key(&part.key);
+        unfinished.get(&part.db).is_some_and(|progress| item < progress.items)
+            || !undo.repeats && finished.iter().any(has_chosen)
     }
 
     /// Returns a group's position once this run has completed a number of items.
     pub(super) fn position(&self, group: usize, completed: u64) -> String {
-        self.changed(group, |position, run| position.advance(run, completed))
+        let reached = Progress { checksum: self.checksum, items: completed };
+        self.changed(group, |position, run| position.advance(run, reached))
     }
 
     /// Returns a group's position, which `change` advances if this run imports the group's keys.

@@ -236,8 +236,9 @@ fn interrupted_undo_continues_after_the_keys_that_are_back() {
     let (cluster, _) = start_cluster(1, &["--backup-dir", dir.path().to_str().unwrap()]);
     let (node, job) = (&cluster.nodes[0], "x".repeat(100_000));
     (0..100).for_each(|number| drop(run(node, &[&format!("RPUSH {number} {job}")])));
-    run(node, &["FLUSHALL", "CONFIG SET maxmemory 5mb"]);
-    assert_says(&undo(node, &["--yes"]).unwrap_err(), &["incomplete", "maxmemory"]);
+    run(node, &["SELECT 1", "SET page html", "FLUSHALL", "CONFIG SET maxmemory 5mb"]);
+    let first = ["--yes", "--db=0", "--match=?", "--match=??"];
+    assert_says(&undo(node, &first).unwrap_err(), &["incomplete", "maxmemory"]);
     let returned = items(run(node, &["KEYS *"]));
     assert!((1..100).contains(&returned.len()), "{returned:?}");
     for key in &returned {
@@ -246,8 +247,10 @@ fn interrupted_undo_continues_after_the_keys_that_are_back() {
     run(node, &["CONFIG SET maxmemory 100mb"]);
     // The position counts the items of one input, so it does not apply to other patterns.
     let refusal = undo(node, &["--yes", "--match=*"]).unwrap_err();
-    assert_says(&refusal, &["nothing was changed", "Repeat that command first", "--again"]);
-    let (report, rest) = (undo_json(node, &["--yes"]), 100 - returned.len());
+    assert_says(&refusal, &["nothing was changed", "Repeat that undo first", "--again"]);
+    assert_eq!(undo_json(node, &["--yes", "--db=1"])["keys"], 1);
+    let report = undo_json(node, &["--yes", "--db=0", "--match=??", "--match=?"]);
+    let rest = 100 - returned.len();
     let counts = json!([report["earlier"], report["keys"], report["expired"]]);
     assert_eq!(counts, json!([returned.len(), rest, 0]));
     assert_eq!(run(node, &["DBSIZE"]), Value::Integer(rest as i64));

@@ -77,6 +77,7 @@ impl Undo<'_> {
         mut options: ImportOptions,
         cluster: Cluster,
     ) -> anyhow::Result<Report> {
+        options.patterns.sort();
         let mut flushes = self.list(&cluster, options.patterns.dbs)?;
         let (chosen, input) = self.read(&mut flushes, &options, cluster.time_ms())?;
         let index = chosen[0].index;
