@@ -25,12 +25,12 @@ jobs:
       options: --privileged --init --shm-size 6g
       volumes: ["/dev:/dev"]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # The upgrade tests build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory "$PWD"
       # It installs the other tools, among them a JDK, Maven and Go.
       - run: .ci/run
@@ -44,10 +44,10 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory "$PWD"
       - name: Check that the tag is the version in Cargo.toml
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
