@@ -1,5 +1,5 @@
 # Build from the root of the repository:
-#   docker build -f docs/deploy/Dockerfile -t raftkv:0.2.0 .
+#   docker build -f docs/deploy/Dockerfile -t raftkv:0.3.0 .
 # With --build-arg SOURCE_COMMIT=$(git rev-parse HEAD), the program shows its commit.
 
 FROM rust:1.100-bookworm AS build

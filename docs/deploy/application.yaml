@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: raftkv-proxy
-          image: raftkv:0.2.0
+          image: raftkv:0.3.0
           # A sidecar starts before the application, and stops after it.
           restartPolicy: Always
           args:
@@ -55,7 +55,7 @@ spec:
       containers:
         # Your application takes the place of this container.
         - name: application
-          image: raftkv:0.2.0
+          image: raftkv:0.3.0
           command: [sh, -c, "trap exit TERM; sleep infinity & wait"]
           env:
             - name: REDIS_PASSWORD

@@ -4,7 +4,7 @@
 name: raftkv
 
 x-container: &container
-  image: raftkv:0.2.0
+  image: raftkv:0.3.0
   # The service "setup" builds the image, unless it exists. A new image makes `up` recreate all nodes
   # at once, so only `docker compose build` builds it again.
   pull_policy: never

@@ -119,7 +119,7 @@ spec:
             weight: 100
       containers:
         - name: raftkv
-          image: "raftkv:0.2.0"
+          image: "raftkv:0.3.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
