@@ -14,7 +14,7 @@ use crate::check::members::is_quorum;
 use crate::check::violation;
 use crate::focus::Focus;
 use crate::plan::{Fault, MS, Plan};
-use crate::server::EPOCH_MS;
+use crate::server::{EPOCH_MS, Server};
 use crate::workers::{Work, cache};
 use crate::world::World;
 
@@ -56,6 +56,14 @@ fn limits_memory(plan: &Plan) -> bool {
         && plan.workers.iter().all(|work| matches!(work, Work::Types | Work::Importer))
 }
 
+impl Server {
+    /// Makes the next process of this server run the current release.
+    pub(crate) fn install_current_release(&mut self) {
+        self.runs_previous_release = false;
+        self.settings.supported_level = FeatureLevel::LATEST;
+    }
+}
+
 impl World {
     /// Restarts one old server on the new release, and requests a feature level upgrade. Most of
     /// these requests come before all servers support it.
@@ -64,9 +72,9 @@ impl World {
         if self.checks.logs.committed() == 0 {
             return;
         }
-        if let Some(at) = self.server_below(FeatureLevel::LATEST) {
+        if let Some(at) = self.servers.iter().position(|server| server.runs_previous_release) {
             self.crash_and_restart(at, Survival::KeepAll);
-            self.servers[at].settings.supported_level = FeatureLevel::LATEST;
+            self.servers[at].install_current_release();
         }
         self.ask_leader(|replica, request| {
             // The leader must raise an old level without an operator's help.

@@ -25,6 +25,9 @@ pub(crate) struct Server {
     pub(crate) disk: SimDisk,
     pub(crate) process: Option<Process>,
     pub(crate) settings: Settings,
+    /// Whether a rolling upgrade has yet to restart it. The previous release may support the latest
+    /// feature level, so the settings do not show this.
+    pub(crate) runs_previous_release: bool,
     pub(crate) node: Node,
     pub(crate) probe: Probe,
     /// When its last process ended.
@@ -119,6 +122,7 @@ impl Server {
             disk: SimDisk::new(plan.seed.wrapping_mul(31).wrapping_add(at as u64)),
             process: None,
             settings: crate::operator::settings(plan, at),
+            runs_previous_release: plan.faults.contains(&Fault::RollingUpgrade),
             node: Node::new(plan, at),
             probe: Probe::default(),
             stopped_at: 0,

@@ -2,6 +2,8 @@
 
 use core::net::SocketAddr;
 
+use raftkv_storage::keyspace::FeatureLevel;
+
 use super::TIMEOUT_MS;
 use crate::protocol::{NodeReport, ProxyReport};
 use crate::{Address, Locator, Nodes, RunningClock};
@@ -19,7 +21,7 @@ fn address(port: u16) -> Address {
 fn report(cluster: &str, term: u64, is_leader: bool) -> NodeReport {
     NodeReport {
         cluster: cluster.to_owned(),
-        feature_level: 10,
+        feature_level: FeatureLevel::PREVIOUS.0,
         term,
         has_leader: true,
         is_leader,
@@ -150,7 +152,7 @@ fn seed_that_may_be_a_load_balancer_is_used_only_if_its_member_is_unreachable() 
 fn sharded_and_old_clusters_are_refused_by_name() {
     let (own, mut refusals) = (report("a", 1, true), Vec::new());
     for report in
-        [NodeReport { is_sharded: true, ..own.clone() }, NodeReport { feature_level: 9, ..own }]
+        [NodeReport { is_sharded: true, ..own.clone() }, NodeReport { feature_level: 10, ..own }]
     {
         let mut probes = Probes::unprobed(&[1]);
         probes.answer(1, report, 0);
@@ -158,7 +160,7 @@ fn sharded_and_old_clusters_are_refused_by_name() {
         refusals.push(probes.nodes.refusal(1_000).unwrap().to_owned());
     }
     assert!(
-        refusals[0].contains("sharded") && refusals[1].contains("feature level 9"),
+        refusals[0].contains("sharded") && refusals[1].contains("feature level 10"),
         "{refusals:?}"
     );
 }

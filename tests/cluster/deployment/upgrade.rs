@@ -134,17 +134,14 @@ fn proxy_of_the_latest_release_serves_through_the_upgrade_and_is_not_left_behind
     wait_until("the old proxy to be listed", || {
         node.cli(&["cluster", "status"]).is_ok_and(|text| text.contains(release))
     });
-    assert_says(&node.cli(&["cluster", "upgrade"]).unwrap_err(), &format!("127.0.0.1 ({release})"));
+    if FeatureLevel::PREVIOUS < FeatureLevel::LATEST {
+        let refusal = node.cli(&["cluster", "upgrade"]).unwrap_err();
+        assert_says(&refusal, &format!("127.0.0.1 ({release})"));
+    } else {
+        wait_for("the upgrade", || node.cli(&["cluster", "upgrade"]).ok());
+    }
     wait_for("the upgrade", || node.cli(&["cluster", "upgrade", "--ignore-proxies"]).ok());
     assert_eq!(count(), ["5", "6"]);
-}
-
-#[test]
-#[ignore = "needs RAFTKV_RELEASED"]
-fn cluster_top_says_that_the_latest_release_is_too_old() {
-    let cluster = start(&[Release::latest().program()]);
-    let error = cluster.nodes[0].cli(&["cluster", "top"]).unwrap_err();
-    assert_says(&error, "'cluster top' needs release 0.2.0");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Node lifecycle: joining, moving, exit after removal, and the state in which a run must end.
 
 use raftkv_replica::Replica;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::{Addresses, Incarnation, MemberRequest};
 use raftkv_storage::types::{Configuration, Index};
 use raftkv_test_support::disk::Survival;
@@ -81,7 +80,7 @@ impl World {
     pub(super) fn add_node(&mut self, stays_learner: bool) {
         let at = self.servers.len();
         let mut server = Server::new(&self.plan, at);
-        server.settings.supported_level = FeatureLevel::LATEST;
+        server.install_current_release();
         server.node.stays_learner = stays_learner;
         if stays_learner && self.plan.reuses_ids {
             server.settings.replace_after_ms = 2 * self.plan.election() / MS;

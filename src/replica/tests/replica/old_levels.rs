@@ -71,7 +71,7 @@ fn claims_priority(replica: &Replica) -> bool {
 
 #[test]
 fn first_leader_raises_an_old_level_with_a_node_down_before_it_serves() {
-    for level in [1, 5, 9].map(FeatureLevel) {
+    for level in [1, 5, 9, 10].map(FeatureLevel) {
         let (mut cluster, down) = (stored_at(level, &[]), node("C"));
         cluster.cut_off.insert(down);
         cluster.loses = Some(|message| matches!(message, Message::AppendEntries { .. }));
@@ -154,12 +154,15 @@ fn address_without_reports_is_refused_only_in_a_cluster_that_may_have_the_first_
 /// The test acts as leader A, because a leader of this release would raise the level at once.
 #[test]
 fn follower_claims_priority_while_the_previous_release_leads_at_an_old_level() {
-    for (supported_level, claims) in [(FeatureLevel::PREVIOUS, true), (FeatureLevel::LATEST, false)]
-    {
-        let (mut cluster, [a, b]) = (stored_at(FeatureLevel::V9, &[]), ["A", "B"].map(node));
+    let old_level = FeatureLevel(FeatureLevel::PREVIOUS.0 - 1);
+    for is_previous_release in [true, false] {
+        let (mut cluster, [a, b]) = (stored_at(old_level, &[]), ["A", "B"].map(node));
         cluster.cut_off.insert(a);
         let mut report = cluster.replica(a).report();
-        report.settings.supported_level = supported_level;
+        if is_previous_release {
+            report.settings.supported_level = FeatureLevel::PREVIOUS;
+            report.version = FeatureLevel::PREVIOUS_RELEASE.to_owned();
+        }
         cluster.replica(b).handle_polled(a, 0, Polled::Report(report));
         let prev = cluster.replica(b).raft().last();
         let payload = command(&cluster, AdminEntry::Upgrade(FeatureLevel::PREVIOUS).batch());
@@ -171,7 +174,7 @@ fn follower_claims_priority_while_the_previous_release_leads_at_an_old_level() {
             cluster.settle();
             (level_of(&cluster, b), claims_priority(cluster.replica(b)))
         };
-        assert_eq!(replicate(Vec::new()), (FeatureLevel::V9, claims));
+        assert_eq!(replicate(Vec::new()), (old_level, is_previous_release));
         assert_eq!(replicate(vec![raise]), (FeatureLevel::PREVIOUS, false));
     }
 }

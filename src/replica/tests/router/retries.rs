@@ -324,7 +324,7 @@ fn leadership_transfer_is_invisible_at_every_level() {
 
 #[test]
 fn forwarded_request_of_a_refused_peer_does_not_run() {
-    for (supported_level, runs) in [(FeatureLevel::V9, 0), (FeatureLevel::PREVIOUS, 1)] {
+    for (supported_level, runs) in [(FeatureLevel::V10, 0), (FeatureLevel::PREVIOUS, 1)] {
         let (mut cluster, [leader, follower, _]) = Routed::new();
         let mut report = cluster.node(follower).replica.report();
         report.settings.supported_level = supported_level;

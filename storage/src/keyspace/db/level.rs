@@ -48,9 +48,9 @@ impl FeatureLevel {
     pub const LATEST: Self = Self::V11;
     /// The level of the previous release, and the lowest at which a cluster serves. A leader raises
     /// a lower level to this one, and a node refuses a peer that does not support it.
-    pub const PREVIOUS: Self = Self::V10;
+    pub const PREVIOUS: Self = Self::V11;
     /// The version of the release that has introduced [`FeatureLevel::PREVIOUS`].
-    pub const PREVIOUS_RELEASE: &str = "0.1.4";
+    pub const PREVIOUS_RELEASE: &str = "0.2.0";
 
     /// Returns the Redis version whose commands a cluster at this level has.
     #[must_use]

@@ -190,11 +190,12 @@ impl Monitor {
         if self.slowness.waives_priority() && !settings.keeps_slow_leader {
             settings.priority = 0;
         }
-        // The previous release does not raise an old level by itself, but it follows priorities.
+        // The previous release serves at a level that is too low for this one, and does not raise
+        // it by itself. It does follow priorities. Both releases may support the same level.
         let leader = raft.leader().and_then(|id| self.peers.get(id));
         if applier.has_old_level()
             && applier.applied(raft) > 0
-            && leader.is_some_and(|it| it.supported_level() < settings.supported_level)
+            && leader.is_some_and(|it| it.report().version != env!("CARGO_PKG_VERSION"))
         {
             settings.priority = u32::MAX;
         }
