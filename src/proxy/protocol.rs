@@ -1,7 +1,7 @@
 //! The protocol between `raftkv proxy` and a node's RESP port; see docs/internals/proxy.md.
 //!
-//! Each client has a stream of a [`link`](crate::link). Release 0.1.4 has no links, and uses a
-//! connection in place of a stream.
+//! Each client has a stream of a [`link`](crate::link). Probes use a connection of their own in
+//! place of a stream.
 //!
 //! On a stream, the proxy sends a [`Header`] line before each group of its client's commands. The
 //! node puts [`Notice`] lines between its replies. A notice begins with `@`, which begins no RESP
@@ -38,7 +38,7 @@ pub struct Greeting {
     /// Whether the client's last stream has ended during the read that it is about to send again.
     pub resends_read: bool,
     /// A random number of the proxy, which shows that a repeated login is that of an open
-    /// connection. Release 0.1.4 has none.
+    /// connection. The connection for probes has none.
     pub secret: Option<u128>,
 }
 
@@ -68,7 +68,7 @@ impl Greeting {
     }
 }
 
-/// A proxy's description of itself, in each [`Header::Probe`]. Release 0.1.4 sends none.
+/// A proxy's description of itself, in each [`Header::Probe`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyReport {
     /// A random number, which tells apart the proxies of one host.
@@ -218,7 +218,7 @@ pub struct NodeReport {
     /// Whether it has reached its limit on connections.
     pub is_full: bool,
     pub commit_index: Index,
-    /// False for release 0.1.4.
+    /// Always true. A proxy of release 0.2.0 opens no link to a node that leaves it out.
     pub takes_links: bool,
     /// The Redis address of each member, as a host and a port.
     pub members: Vec<(String, u16)>,

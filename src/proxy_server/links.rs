@@ -27,18 +27,14 @@ type Entry = Arc<tokio::sync::Mutex<Option<Running>>>;
 pub(crate) struct Links(Mutex<BTreeMap<Address, Entry>>);
 
 impl Links {
-    /// Opens a client's stream to a node. On a node of release 0.1.4, that is a connection.
+    /// Opens a client's stream to a node.
     pub(crate) async fn open_stream(
         &self,
         shared: &Shared,
         node: &Address,
         client: SocketAddr,
     ) -> io::Result<Halves> {
-        let takes_links = shared.nodes().takes_links(node);
-        match takes_links {
-            true => self.connect(shared, node).await?.open(client),
-            false => Ok(Box::pin(shared.dial(node, shared.location(node)?)).await?.split()),
-        }
+        self.connect(shared, node).await?.open(client)
     }
 
     /// Returns the link to a node. Opens a new one if the last has failed, or the node has moved.

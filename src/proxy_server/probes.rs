@@ -148,10 +148,8 @@ async fn converse(
         let probing = async {
             loop {
                 // Until its link works, the node counts as one that has not answered.
-                if contact.report.takes_links {
-                    let link = shared.links.connect(shared, address).await;
-                    link.inspect_err(|_| *has_answered = false)?;
-                }
+                let link = shared.links.connect(shared, address).await;
+                link.inspect_err(|_| *has_answered = false)?;
                 let (report, now_ms) = (std::mem::take(&mut contact.report), shared.running_ms());
                 shared.nodes().note_report(address, report, now_ms);
                 update(shared);

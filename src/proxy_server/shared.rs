@@ -28,7 +28,7 @@ use crate::{Options, Order};
 /// The longest wait for a connection to a node, with its TLS handshake.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// TCP ends a connection to a node that has had no acknowledgement for this long. An idle one sends
-/// two keepalives within that time. A node of release 0.1.4 sends no heartbeats.
+/// two keepalives within that time.
 const LINK_TIMEOUT: Duration = Duration::from_secs(4);
 const LINK_KEEPALIVE_TIME: Duration = Duration::from_secs(2);
 const CLIENT_KEEPALIVE_TIME: Duration = Duration::from_secs(60);

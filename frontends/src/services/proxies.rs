@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftkv_proxy::protocol::ProxyReport;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::ProxyStatus;
 use tokio::time::Instant;
 
@@ -18,44 +17,26 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The longest list stays well within the size of a response that the tools accept.
 const PROXIES_MAX: usize = 2048;
 
-/// The proxies of release 0.1.4 have no ID, so those at one address count as one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
-    Id(u64),
-    Address(IpAddr),
-}
-
+/// The time of each proxy's last probe and its status, by the proxy's ID.
 #[derive(Debug, Default)]
-pub struct Proxies(Mutex<BTreeMap<Key, (Instant, ProxyStatus)>>);
+pub struct Proxies(Mutex<BTreeMap<u64, (Instant, ProxyStatus)>>);
 
 impl Proxies {
-    pub(crate) fn note_probe(&self, address: IpAddr, report: Option<ProxyReport>) {
-        let key = report.as_ref().map_or(Key::Address(address), |it| Key::Id(it.id));
-        let address = address.to_canonical().to_string();
-        let status = match report {
-            Some(ProxyReport { feature_level, clients, version, host, .. }) => {
-                let (host, clients) = (Some(host), Some(clients));
-                ProxyStatus {
-                    address,
-                    host,
-                    version,
-                    supported_feature_level: feature_level,
-                    clients,
-                }
-            }
-            None => ProxyStatus {
-                address,
-                version: FeatureLevel::PREVIOUS_RELEASE.to_owned(),
-                supported_feature_level: FeatureLevel::PREVIOUS.0,
-                ..ProxyStatus::default()
-            },
+    pub(crate) fn note_probe(&self, address: IpAddr, report: ProxyReport) {
+        let ProxyReport { id, feature_level, clients, version, host } = report;
+        let status = ProxyStatus {
+            address: address.to_canonical().to_string(),
+            host: Some(host),
+            version,
+            supported_feature_level: feature_level,
+            clients: Some(clients),
         };
         let mut proxies = self.0.lock();
-        if !proxies.contains_key(&key) {
+        if !proxies.contains_key(&id) {
             proxies.retain(|_, (seen, _)| seen.elapsed() < SILENCE_MAX);
         }
-        if proxies.len() < PROXIES_MAX || proxies.contains_key(&key) {
-            proxies.insert(key, (Instant::now(), status));
+        if proxies.len() < PROXIES_MAX || proxies.contains_key(&id) {
+            proxies.insert(id, (Instant::now(), status));
         }
     }
 

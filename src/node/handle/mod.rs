@@ -311,8 +311,7 @@ impl Store for Handle {
         // Do not merge reads that may be forwarded: they would share one limit on reply size.
         let is_routed_read =
             self.shared.routing == Routing::Forward && !batch.has_writes() && !batch.is_local();
-        let may_merge =
-            permit.is_none() && !is_routed_read && batch.may_merge_at(self.shared.feature_level());
+        let may_merge = permit.is_none() && !is_routed_read;
         self.shared.queue.push_batch(batch, slot, permit, may_merge, now.into());
         true
     }

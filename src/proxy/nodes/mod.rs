@@ -250,12 +250,6 @@ impl Nodes {
         self.commit_index
     }
 
-    /// Returns false if a node runs a release without links.
-    #[must_use]
-    pub fn takes_links(&self, address: &Address) -> bool {
-        self.nodes.get(address).and_then(|it| it.report.as_ref()).is_none_or(|it| it.takes_links)
-    }
-
     /// Reports that a probe, or the connection for it, has begun.
     pub fn note_probe(&mut self, address: &Address, now_ms: u64) {
         if let Some(node) = self.nodes.get_mut(address) {
@@ -283,7 +277,8 @@ impl Nodes {
         let since_ms = node.refusal.as_ref().map_or(now_ms, |(_, since_ms)| *since_ms);
         let reason = format!(
             "the server at {address} is too old for the proxy, or is not a raftkv node: update \
-             every node to 0.1.4 or later"
+             every node to {} or later",
+            FeatureLevel::PREVIOUS_RELEASE
         );
         node.refusal = is_too_old.then_some((reason, since_ms));
         (node.report, node.failure) = (None, Some(error));

@@ -402,13 +402,13 @@ pub struct ClusterStatus {
 pub struct ProxyStatus {
     /// The IP address from which it connects.
     pub address: String,
-    /// The name of its host. Unknown for release 0.1.4.
+    /// The name of its host. A node of release 0.2.0 does not know it for an older proxy.
     pub host: Option<String>,
     /// Its release.
     pub version: String,
     /// The highest feature level of that release.
     pub supported_feature_level: u32,
-    /// Its open client connections. Unknown for release 0.1.4.
+    /// Its open client connections. A node of release 0.2.0 does not know them for an older proxy.
     pub clients: Option<u64>,
 }
 

@@ -68,7 +68,7 @@ fn low_limit_on_open_files_is_shared_with_the_clients_and_a_full_proxy_is_not_re
     let seeds = [cluster.nodes[0].address(Port::Resp)];
     let proxy = Proxy::start_on(&Host { enter, ..Host::default() }, &seeds, &[]);
     proxy.wait_for_readiness(true);
-    let mut clients = Vec::from_iter((0..96).map(|_| proxy.resp()));
+    let mut clients = Vec::from_iter((0..192).map(|_| proxy.resp()));
     clients.iter_mut().for_each(|client| check(client, "PING -> PONG"));
     assert_says(&why_not_ready(&proxy), "--max-clients");
     assert_says(&receive(&mut proxy.resp()), "max number of clients");

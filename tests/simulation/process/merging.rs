@@ -39,8 +39,8 @@ impl Merging {
 impl World {
     pub(super) fn queue_batch(&mut self, at: usize, mut batch: Batch, caller: Caller, window: u64) {
         let (now, process) = (self.uptime(at), self.servers[at].process.as_mut().unwrap());
-        let (level, is_read) = (process.replica.keyspace().cluster().level, !batch.has_writes());
-        let may_merge = !(is_read && process.forwarding.is_some()) && batch.may_merge_at(level);
+        let is_read = !batch.has_writes();
+        let may_merge = !(is_read && process.forwarding.is_some());
         let Merging { group_commit, merger, queues, .. } = &mut process.merging;
         if let Some(group_commit) = group_commit {
             group_commit.record_sync(Duration::from_micros(window));
@@ -50,7 +50,7 @@ impl World {
         let is_first = queues.iter().all(Vec::is_empty);
         let queue = &mut queues[usize::from(is_read)];
         let is_open = |group: &&mut Box<Request<Caller>>| {
-            may_merge && matches!(group.work(), Some(Work::Batch(it)) if it.may_merge_at(level))
+            may_merge && matches!(group.work(), Some(Work::Batch(_)))
         };
         let merged = match queue.last_mut().filter(is_open) {
             Some(group) => group.merge(merger, &mut batch, caller),

@@ -32,8 +32,11 @@ impl Connection<'_> {
         };
         self.header = Header::parse(&input[..length]);
         if self.header == Some(Header::Probe) {
-            let (shared, client) = (self.context.shared, self.context.client);
-            shared.note_probe(client, ProxyReport::parse(&input[..length]));
+            match ProxyReport::parse(&input[..length]) {
+                Some(report) => self.context.shared.note_probe(self.context.client, report),
+                // A proxy that does not describe itself is too old, so its probe is malformed.
+                None => self.header = None,
+            }
         }
         (self.part().bytes, self.stop) = (length, Stop::More);
         let Some(header @ Header::Run { commands, .. }) = self.header else { return false };

@@ -327,7 +327,6 @@ impl<'a> Executor<'a> {
     /// none, because its repeat may reach a node that does not.
     pub(super) fn can_join(&self) -> bool {
         !self.has_key()
-            && self.proxied.as_ref().is_none_or(|request| request.may_join)
             && self.context.shared.backend.store.takes_joined_batches()
             && refusal(&self.cluster, self.is_standalone).is_none()
     }

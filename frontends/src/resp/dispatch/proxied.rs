@@ -75,8 +75,6 @@ pub(crate) struct ProxiedRequest {
     pub(super) was_open: bool,
     /// Whether it repeats a session's state. All its commands then run.
     pub(super) is_restore: bool,
-    /// Whether its pipeline may join batches. A node of release 0.1.4 could not settle it then.
-    pub(super) may_join: bool,
     /// Whether it has a command that is no data command, and so may have changed the session.
     pub(super) has_session_command: bool,
     /// Whether it takes no further command.
@@ -167,7 +165,7 @@ impl ProxiedRequest {
     }
 
     /// Takes the recorded replies for so many commands. There are more of them if the other node
-    /// has seen a higher feature level, and has joined further commands. The proxy then retries.
+    /// has joined further commands. The proxy then retries.
     fn take_recorded(&mut self, commands: usize) -> Result<Option<Vec<Reply>>, Error> {
         match self.recorded.take() {
             Some(replies) if replies.len() > commands => Err(Error::Unavailable(Unavailable::Busy)),

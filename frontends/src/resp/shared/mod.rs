@@ -224,7 +224,7 @@ impl ServerState {
     }
 
     #[cold]
-    pub(super) fn note_probe(&self, client: &Client, report: Option<ProxyReport>) {
+    pub(super) fn note_probe(&self, client: &Client, report: ProxyReport) {
         // On a link, the client's own address is only a claim.
         if let Some(address) = client.info().proxy.or_else(|| client.peer.parse().ok()) {
             self.backend.services.proxies.note_probe(address.ip(), report);

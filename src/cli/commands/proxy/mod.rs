@@ -374,15 +374,15 @@ pub(crate) fn run(args: &ProxyArgs) -> anyhow::Result<()> {
 }
 
 /// Raises the limit on open files, and returns the clients that it allows. Only the default of
-/// `--max-clients` is lowered to fit. A client takes two files while a node runs release 0.1.4.
+/// `--max-clients` is lowered to fit. A client takes one file.
 fn fit_open_files(clients: usize) -> Result<usize, ConfigError> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let limits = [maximum, platform::process().open_files_max()].into_iter().flatten();
-    let wanted = limits.fold(2 * clients as u64 + OWN_FILES_MAX, u64::min);
+    let wanted = limits.fold(clients as u64 + OWN_FILES_MAX, u64::min);
     let raise = || setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_ok();
     let files = current.filter(|current| *current < wanted && !raise()).unwrap_or(wanted);
     let own = (files / 4).clamp(OWN_FILES_MIN, OWN_FILES_MAX);
-    let allowed = clients.min((files.saturating_sub(own) / 2) as usize);
+    let allowed = clients.min(files.saturating_sub(own) as usize);
     if allowed == 0 || allowed < clients && clients != Options::MAX_CLIENTS {
         let reason = format!(
             "the limit of {files} open files allows only {allowed} clients; raise it with \

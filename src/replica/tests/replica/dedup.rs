@@ -135,7 +135,6 @@ fn fence_returns_the_replies_of_a_proxys_request_or_keeps_it_from_running() {
 fn merged_increments(slots: [u16; 4]) -> Batch {
     let increment = |slot| tagged(&format!("SELECT 3; INCR n{slot}"), of_proxy(1, slot, 0));
     let (mut merger, mut group) = (Merger::default(), increment(slots[0]));
-    assert!(!group.may_merge_at(FeatureLevel::V10) && group.may_merge_at(FeatureLevel::V11));
     assert!(slots[1..].iter().all(|slot| merger.merge(&mut group, &mut increment(*slot))));
     group
 }

@@ -76,7 +76,6 @@ impl Dispatcher<'_> {
             Header::Run { waited_ms, .. } => request.waited_ms = waited_ms,
             Header::Probe | Header::Settle { .. } => {}
         }
-        request.may_join = shared.backend.store.feature_level().joins_proxy_pipelines();
         // CLIENT CACHING and CLIENT REPLY SKIP apply to one command, which must be answered.
         let is_single = request.was_open && self.session.transaction.queued().is_none();
         header.commands().min(if is_single { 1 } else { usize::MAX })
@@ -101,11 +100,6 @@ impl Dispatcher<'_> {
         let request = self.executor.proxied().expect("the connection is a proxy's");
         let is_taken = if request.is_restore || earlier == 0 {
             true
-        } else if !request.may_join {
-            // The node that has run the request may have batched a command that waits here.
-            let recorded = request.recorded.as_ref().map_or(0, Vec::len);
-            let has_run = is_data && !request.has_session_command && earlier < recorded;
-            has_run || !(is_data || may_wait || pipeline.uses_store())
         } else if pipeline.uses_store() {
             // A rewind could not bring back the watched keys that the command may drop.
             is_data || transaction.watched() == 0 && !transaction.has_failed()
@@ -124,8 +118,7 @@ impl Dispatcher<'_> {
 
     /// Returns whether the fast path may add data commands to the request.
     pub(crate) fn batches_proxied(&mut self) -> bool {
-        let request = self.proxied();
-        !request.has_ended && (request.may_join || !request.has_session_command)
+        !self.proxied().has_ended
     }
 
     /// Marks the place after the request's first `commands`, the last of which took the slow path.

@@ -11,7 +11,6 @@ use std::num::NonZeroU32;
 
 use super::{Batch, Encoder};
 use crate::keyspace::db::changes::NOBODY;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::memory::Growth;
@@ -33,7 +32,7 @@ impl Merger {
 
     /// Moves the command of `batch` to the end of `group`, and returns whether that was possible.
     /// `group` must be an unmerged batch, or the `group` of the last successful call. It loses its
-    /// [origin](Batch::set_origin). [`Batch::may_merge_at`] must hold for both batches.
+    /// [origin](Batch::set_origin).
     pub fn merge(&mut self, group: &mut Batch, batch: &mut Batch) -> bool {
         let (Some(first), Some(key)) = (group.mergeable_key(), batch.mergeable_key()) else {
             return false;
@@ -65,13 +64,6 @@ impl Merger {
 }
 
 impl Batch {
-    /// Returns false if a cluster at this level could not apply a merged batch with this command.
-    #[inline]
-    #[must_use]
-    pub fn may_merge_at(&self, level: FeatureLevel) -> bool {
-        self.extras.is_none() || level.merges_proxy_writes()
-    }
-
     /// Takes the command of `batch`, and puts each deduplication ID behind its command. Returns the
     /// emptied encoder.
     #[inline(never)]
