@@ -44,11 +44,12 @@ impl Limits {
     fn of(answers: &[Description], endpoint: &Endpoint) -> anyhow::Result<Self> {
         let lowest = |field: fn(&Description) -> u64| answers.iter().map(field).min().unwrap_or(0);
         let level = FeatureLevel(answers.iter().map(|it| it.feature_level).min().unwrap_or(0));
-        // A node of release 0.1.4 does not raise the level by itself.
+        // The previous release serves at an old level, and does not raise it by itself.
         ensure!(
-            level >= FeatureLevel::V10,
-            "an import needs feature level 10, and the cluster is at level {level}: run 'raftkv \
-             cluster upgrade --endpoint URL'"
+            level >= FeatureLevel::PREVIOUS,
+            "an import needs feature level {}, and the cluster is at level {level}: run 'raftkv \
+             cluster upgrade --endpoint URL'",
+            FeatureLevel::PREVIOUS
         );
         Ok(Self {
             value_bytes_max: lowest(|it| it.max_value_bytes) as usize,
@@ -142,10 +143,6 @@ impl Cluster {
     /// Returns the nodes of each group, in the order of the shards.
     pub(crate) fn members(&self) -> Vec<Vec<Endpoint>> {
         self.groups.iter().map(Group::members).collect()
-    }
-
-    pub(crate) fn can_merge(&self) -> bool {
-        self.limits.level >= FeatureLevel::V11
     }
 
     pub(super) fn has_cache(&self) -> bool {

@@ -90,18 +90,12 @@ impl ImportOptions {
         self.steps(cluster, undo.map_or(survey.checksum, UndoneFlush::record_id), false)
     }
 
-    fn existing(&self, cluster: &Cluster) -> anyhow::Result<Existing> {
-        ensure!(
-            !self.merge || cluster.can_merge(),
-            "--merge needs feature level 11, and the cluster is at level {}: update every node, \
-             then run 'raftkv cluster upgrade'",
-            cluster.limits.level
-        );
-        Ok(match (self.replace, self.merge) {
+    fn existing(&self) -> Existing {
+        match (self.replace, self.merge) {
             (true, _) => Existing::Replace,
             (false, true) => Existing::Merge,
             (false, false) => Existing::Keep,
-        })
+        }
     }
 }
 
@@ -157,7 +151,7 @@ pub(crate) fn import_saved(
     if options.verify {
         return import_file(options, input, cluster);
     }
-    let (input, existing) = (input.matching(&options.patterns), options.existing(&cluster)?);
+    let (input, existing) = (input.matching(&options.patterns), options.existing());
     let survey = Survey::take(&input, cluster.limits, options.skip_unsupported)?;
     let mut steps = options.steps_of_saved(cluster, &survey, existing);
     let mut report =
@@ -172,7 +166,7 @@ pub(crate) fn preview_saved(
     input: &Input,
     cluster: Cluster,
 ) -> anyhow::Result<Report> {
-    let existing = options.existing(&cluster)?;
+    let existing = options.existing();
     let survey = Survey::take(input, cluster.limits, options.skip_unsupported)?;
     let mut steps = options.steps_of_saved(cluster, &survey, existing);
     restore::preview(&mut steps, input, &survey, existing, options.undone_flush.as_ref())
@@ -183,7 +177,7 @@ pub(crate) fn report_finished_undo(
     options: &ImportOptions,
     cluster: &mut Cluster,
 ) -> anyhow::Result<Option<Report>> {
-    let undo = restore::recorded(options.undone_flush.as_ref(), options.existing(cluster)?);
+    let undo = restore::recorded(options.undone_flush.as_ref(), options.existing());
     let Some(undo) = undo else { return Ok(None) };
     let state = cluster.import_state(undo.record_id())?;
     Ok(undo.finished_ms(&state).map(|time_ms| {

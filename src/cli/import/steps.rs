@@ -117,12 +117,8 @@ impl Steps {
         Ok(())
     }
 
-    /// Warns once if clients have changed imported keys. Below feature level 11 it fails instead,
-    /// because the cluster would not refuse a step that overwrites their writes.
+    /// Warns once if clients have changed imported keys.
     pub(super) fn check_client_writes(&mut self) -> anyhow::Result<()> {
-        if !self.cluster.limits.level.guards_client_writes() {
-            return self.refuse_client_writes();
-        }
         if !self.has_warned && self.state()?.record.is_some_and(|it| it.has_client_writes) {
             self.has_warned = true;
             print_note(format_args!(

@@ -65,8 +65,6 @@ struct State {
     /// The values from the log; `None` until the node has loaded it.
     stored: Option<ClusterLimits>,
     pending: BTreeMap<&'static str, Pending>,
-    /// The values that were set at level 10 and are replicated only from level 11.
-    local: BTreeMap<&'static str, String>,
     /// The values that the targets were last given.
     in_force: BTreeMap<&'static str, String>,
 }
@@ -105,28 +103,14 @@ impl Limits {
         self.update(&mut state);
     }
 
-    /// CONFIG SET of validated values. Succeeds once the change is committed, unless the feature
-    /// level is too low to replicate it.
+    /// CONFIG SET of validated values. Succeeds once the change is committed.
     pub(crate) async fn set(
         &self,
         changes: &[(&'static str, String)],
         login: &Login,
         store: &dyn Store,
     ) -> Result<(), Reply> {
-        let level = store.feature_level();
-        let (changes, local): (Vec<_>, Vec<_>) = changes
-            .iter()
-            .cloned()
-            .partition(|(name, _)| ClusterLimits::level_of(name.as_bytes()) <= level);
-        {
-            let mut state = self.state.lock();
-            state.local.extend(local);
-            self.update(&mut state);
-        }
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let batch = self.add_pending(&changes, login);
+        let batch = self.add_pending(changes, login);
         let committed = async {
             // An election must not make the command fail.
             while !self.propose(&batch, store).await? {
@@ -195,8 +179,7 @@ impl Limits {
     /// Puts the latest values into effect, and wakes the background task.
     fn update(&self, state: &mut State) {
         for &name in ClusterLimits::NAMES {
-            let unset = state.local.get(name).map_or(DEFAULT, String::as_str);
-            let text = state.latest(name).map_or(unset, |value| &value.text).to_owned();
+            let text = state.latest(name).map_or(DEFAULT, |value| &value.text).to_owned();
             if state.in_force.get(name).map_or(DEFAULT, String::as_str) != text {
                 info!("CONFIG SET has changed {name} to {text}");
                 self.enforce(name, &text);

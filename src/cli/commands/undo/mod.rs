@@ -94,11 +94,7 @@ impl Undo<'_> {
             known: flushes.known(),
             repeats: self.args.again,
         });
-        let wants_merge = !options.replace && !options.verify;
-        options.merge |= wants_merge && cluster.can_merge();
-        if wants_merge && !options.merge {
-            print_note("warning: below feature level 11, existing collections are not merged");
-        }
+        options.merge |= !options.replace && !options.verify;
         let (input, summary) = (input.matching(&options.patterns), flushes.summary(&chosen));
         // Reading and asking can take long, and the cluster's time decides which keys have expired.
         let connect = || Cluster::connect(&self.target.endpoint()?);

@@ -171,8 +171,9 @@ pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) 
 /// come from a backup, or from a time when they had more memory.
 fn bound_configured_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let state = cx.applier.keyspace().cluster();
-    let is_due = cx.leadership.is_some() && state.level.bounds_maxmemory();
-    let Some(configured) = state.configured_maxmemory.filter(|_| is_due) else { return };
+    let Some(configured) = state.configured_maxmemory.filter(|_| cx.leadership.is_some()) else {
+        return;
+    };
     let Some(most) = cx.peers.majority_bound(cx.raft, Settings::maxmemory_max) else { return };
     let is_change = |(_, entry)| matches!(entry, AdminEntry::SetMaxmemory(_));
     if !(1..=most).contains(&configured)

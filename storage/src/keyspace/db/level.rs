@@ -110,8 +110,8 @@ features! {
         keeps_key_priority;
     V10: has_proxies;
     V11: records_flushes, guards_client_writes, authenticates_peers, hides_key_names,
-        bounds_maxmemory, fails_watch_in_doubt, replaces_fields_when_full, counts_proxy_records,
-        reports_footprints, closes_imports, keeps_long_positions;
+        fails_watch_in_doubt, replaces_fields_when_full, counts_proxy_records, reports_footprints,
+        closes_imports, keeps_long_positions;
 }
 
 impl Default for FeatureLevel {

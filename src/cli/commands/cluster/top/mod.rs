@@ -73,19 +73,10 @@ impl Top {
         let mut source = Source::new(local.as_ref().unwrap_or(target), window, self.limit)?;
         match source.ask_any().await {
             Ok(answer) => Ok((source, answer)),
-            Err(error @ Error::TooOld { .. }) => Err(explain_old_release(&error)),
             Err(error) if local.is_some() => Err(explain_local_failure(error.into(), "top")),
             Err(error) => Err(error.into()),
         }
     }
-}
-
-fn explain_old_release(error: &Error) -> anyhow::Error {
-    let message = format!(
-        "{error}. 'cluster top' needs release 0.2.0; until then, use SLOWLOG GET and CLIENT LIST \
-         on each node"
-    );
-    CodedError { code: error.code().to_owned(), message }.into()
 }
 
 /// Draws one report after another, until the terminal closes or a node refuses the login.
