@@ -312,8 +312,8 @@ impl Poller {
                 if !std::mem::replace(&mut self.has_logged_no_service, true) {
                     warn!(
                         peer = %self.peer, address,
-                        "the peer sends no reports: it runs the first release of raftkv (0.1.0), \
-                         which this release cannot run beside, or another program has its address"
+                        "the peer sends no reports: its release is too old, or another program \
+                         has its address"
                     );
                 }
                 Err(Polled::NoReport.into())

@@ -108,7 +108,7 @@ async fn ask(
     let connector = Connector::new(*id, at, tls, network, Traffic::Calls(TIMEOUT));
     let wanted = (0..own.shard.count().into()).collect();
     let caller = Some(Report { record: None, ..own }.encode());
-    let poll = Poll { caller, wanted, wants_history: true, seen: None };
+    let poll = Poll { caller, wanted, seen: None };
     let mut client = ShardMapClient::new(connector.new_channel());
     let mut answer = client.poll_map(poll.clone()).await;
     // Without a second attempt, a restarted node would take a contender for down.

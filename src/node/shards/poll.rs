@@ -269,8 +269,7 @@ impl Poller {
         let mut following = None;
         while self.covers(id) && !state.shared.host.network.is_cut(id) {
             let (caller, wanted) = (Some(state.report().encode()), state.wanted());
-            // Release 0.1.4 sends the history only on request.
-            let poll = Poll { caller, seen, wanted, wants_history: true };
+            let poll = Poll { caller, seen, wanted };
             let result = tokio::select! {
                 result = timeout(TIMEOUT, client.poll_map(poll)) => result,
                 // Reports are ignored until this node knows its deployment, so poll again then.

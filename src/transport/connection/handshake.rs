@@ -159,7 +159,7 @@ mod tests {
     }
 
     fn apply_password(keyring: &Keyring, password: &str) {
-        keyring.note_log(FeatureLevel::V10);
+        keyring.note_log(FeatureLevel::LATEST);
         keyring.set_users(vec![Hash::of(password.as_bytes())], true);
     }
 
@@ -187,7 +187,7 @@ mod tests {
         apply_password(&member, "new");
         for password in [None, Some("old")] {
             let other = empty("B", password);
-            other.note_log(FeatureLevel::V10);
+            other.note_log(FeatureLevel::LATEST);
             assert_eq!(meet(&member, &other).await, Trust::Stranger);
             assert_eq!([member.member_keys().len(), other.member_keys().len()], [1, 1]);
         }
@@ -213,16 +213,16 @@ mod tests {
     async fn founder_with_a_password_admits_an_open_cluster_but_no_empty_node() {
         let (founder, other) = (empty("A", Some("first")), empty("B", None));
         assert_eq!(meet(&founder, &other).await, Trust::Stranger);
-        other.note_log(FeatureLevel::V10);
+        other.note_log(FeatureLevel::LATEST);
         assert_eq!(meet(&founder, &other).await, Trust::Member);
     }
 
     #[test]
-    fn older_release_is_admitted_until_the_feature_level_rules_it_out() {
+    fn peer_without_the_handshake_is_admitted_only_without_a_password() {
+        assert_eq!(empty("A", Some("secret")).trust_without_handshake(), Trust::Stranger);
         let member = empty("A", None);
-        apply_password(&member, "secret");
         assert_eq!(member.trust_without_handshake(), Trust::Member);
-        member.note_log(FeatureLevel::V11);
+        apply_password(&member, "secret");
         let text = member.subscribe().borrow().encode();
         let restarted = Keyring::new(member.node, &text, Vec::new(), false).unwrap();
         assert_eq!(restarted.trust_without_handshake(), Trust::Stranger);

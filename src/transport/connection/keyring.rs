@@ -41,7 +41,8 @@ pub struct Stored {
     member_keys: BTreeSet<Key>,
     /// Whether the cluster's users require a password.
     is_closed: bool,
-    /// Whether the feature level rules out members that lack the handshake.
+    /// Whether the feature level rules out members that lack the handshake. Only release 0.2.0
+    /// uses it: after a rollback, that release would admit such peers until it has read its log.
     requires_handshake: bool,
 }
 
@@ -139,14 +140,9 @@ impl Keyring {
         !self.is_closed() && (peer_has_log || !self.current.borrow().expects_password)
     }
 
-    /// Returns the trust in a peer that lacks the handshake, as releases before 0.2.0 do.
+    /// Returns the trust in a peer that lacks the handshake, and so proves no secret.
     pub(super) fn trust_without_handshake(&self) -> Trust {
-        let is_required = self.stored.borrow().requires_handshake;
-        if is_required && !self.admits_without_secret(false) {
-            Trust::Stranger
-        } else {
-            Trust::Member
-        }
+        if self.admits_without_secret(false) { Trust::Member } else { Trust::Stranger }
     }
 
     pub(super) fn secrets(&self) -> Vec<Key> {

@@ -4,7 +4,7 @@
 //! reach the clusters that it fences, so it sends the credentials with which it could join them.
 //!
 //! A login is a TLS connection of its own, which carries `GREETING` in place of the HTTP/2 preface,
-//! and then `USER:PASSWORD`. It has no reply. Release 0.1.4 closes the connection.
+//! and then `USER:PASSWORD`. It has no reply.
 
 use std::io;
 use std::net::SocketAddr;

@@ -153,7 +153,7 @@ fn check_confirmed(others: &PeerOutcome) -> Result<(), Reply> {
         false => "the command has taken effect on all other nodes",
     };
     Err(Reply::error(format!(
-        "ERR no confirmation from node {nodes}; {effect}. Repeat it when every member is up and \
-         runs release 0.2.0 or later, or remove the members that are lost"
+        "ERR no confirmation from node {nodes}; {effect}. Repeat it when every member is up, \
+         or remove the members that are lost"
     )))
 }

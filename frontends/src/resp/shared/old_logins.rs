@@ -1,7 +1,7 @@
 //! Announces the logins of proxied clients whose password has been removed, so that they can move.
 //!
 //! `KeptLogins` explains the tokens. They travel as further subcommands of the members' calls for
-//! CLIENT KILL, which release 0.1.4 answers with an error.
+//! CLIENT KILL.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -58,11 +58,7 @@ impl Peers {
         if members.is_empty() {
             info!("SLOWLOG and CLIENT LIST cover all members again");
         } else {
-            warn!(
-                members,
-                "SLOWLOG and CLIENT LIST omit members that do not answer, or that run a release \
-                 before 0.2.0"
-            );
+            warn!(members, "SLOWLOG and CLIENT LIST omit members that do not answer");
         }
     }
 }

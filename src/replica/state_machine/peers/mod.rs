@@ -132,12 +132,13 @@ impl Peers {
 
     /// Refuses a peer that does not support [`FeatureLevel::PREVIOUS`], or sends no report.
     pub(super) fn refuse(&mut self, id: NodeId, report: Option<&Report>) {
-        let version = report.map_or("0.1.0 (or another program has its address)", |report| {
-            if report.version.is_empty() { "0.1.0" } else { &report.version }
-        });
+        let program = match report.filter(|report| !report.version.is_empty()) {
+            Some(report) => format!("release {}", report.version),
+            None => "an unknown release or another program".to_owned(),
+        };
         let reason = format!(
-            "node {id} runs release {version}, and this release runs only beside {} or later: \
-             stop all nodes, update their binaries, and start them again",
+            "node {id} runs {program}, and this release runs only beside {} or later: stop all \
+             nodes, update their binaries, and start them again",
             FeatureLevel::PREVIOUS_RELEASE
         );
         self.known.remove(&id);

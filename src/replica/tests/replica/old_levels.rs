@@ -147,7 +147,7 @@ fn address_without_reports_is_refused_only_in_a_cluster_that_may_have_the_first_
         cluster.replica(a).handle_polled(b, 1_000, Polled::NoReport);
         let refusals = refusals(&cluster, a);
         assert_eq!(refusals.len(), refused, "{level}");
-        assert!(refusals.iter().all(|it| it.starts_with("node B runs release 0.1.0")));
+        assert!(refusals.iter().all(|it| it.starts_with("node B runs an unknown release")));
     }
 }
 

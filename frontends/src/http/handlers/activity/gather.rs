@@ -17,7 +17,7 @@ use crate::cluster::memory_profile::MemoryProfile;
 
 /// The nodes of a shard that are asked for the memory, one after the other.
 const MEMORY_ATTEMPTS: usize = 2;
-const NO_ANSWER: &str = "no answer: the node is down, hangs, or runs a release before 0.2.0";
+const NO_ANSWER: &str = "no answer: the node is down or hangs";
 
 /// The parameters of a request.
 #[derive(Clone, Copy)]
