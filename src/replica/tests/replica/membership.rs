@@ -329,7 +329,8 @@ fn learner_does_not_limit_the_size_of_an_entry_and_needs_a_snapshot_for_a_larger
 #[test]
 fn learner_below_the_feature_level_gets_no_entries() {
     let mut cluster = founded(1);
-    let settings = Settings { supported_level: FeatureLevel::PREVIOUS, ..Settings::default() };
+    let supported_level = FeatureLevel(FeatureLevel::LATEST.0 - 1);
+    let settings = Settings { supported_level, ..Settings::default() };
     add_with(&mut cluster, true, |replica| replica.with_settings(settings));
     assert_eq!(cluster.replica(node("D")).raft().last().index, 0);
     assert_eq!(cluster.alarms(node("A")), ["version_too_old"]);

@@ -12,6 +12,8 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, NodeId, Payload, Term};
 use raftkv_test_replicas::{Cluster, Shorthands, batch, node};
 
+use super::old_levels::stored_at;
+
 const LATEST: u32 = FeatureLevel::LATEST.0;
 const PREVIOUS: u32 = FeatureLevel::PREVIOUS.0;
 
@@ -26,10 +28,10 @@ fn set_level_of_c(cluster: &mut Cluster, supported_level: FeatureLevel) {
     cluster.configure(node("C"), |replica| replica.with_settings(settings));
 }
 
-/// Returns a request that the previous release's level does not allow.
+/// Returns a request that needs the latest level.
 fn gated_request() -> Batch {
     let batch = ClusterLimits::config_batch(1, &[("timeout", "5".to_owned())]);
-    assert!(batch.required_level() > FeatureLevel::PREVIOUS);
+    assert_eq!(batch.required_level(), FeatureLevel::LATEST, "use a request of the new level");
     batch
 }
 
@@ -77,58 +79,82 @@ fn node_that_the_list_does_not_name_raises_no_alarm_before_or_after_the_founding
 }
 
 #[test]
-fn upgrade_is_explicit_and_needs_every_member() {
-    let mut cluster = Cluster::reporting(&[1, 0, 0]);
-    set_level_of_c(&mut cluster, FeatureLevel::PREVIOUS);
+fn upgrade_needs_every_member() {
+    // The previous release may support the latest level, so A and B pose as the next release.
+    let (mut cluster, next_level) = (Cluster::reporting(&[0, 0, 0]), FeatureLevel(LATEST + 1));
+    for (id, priority) in [("A", 1), ("B", 0)] {
+        let settings = Settings { supported_level: next_level, priority, ..Settings::default() };
+        cluster.configure(node(id), |replica| replica.with_settings(settings));
+    }
     let leader = cluster.elect();
     let refusal = cluster.administer(leader, AdminAction::Upgrade).unwrap_err();
     assert!(refusal.contains("node C is too old"), "{refusal}");
-    set_level_of_c(&mut cluster, FeatureLevel::LATEST);
+    set_level_of_c(&mut cluster, next_level);
     cluster.tick(10);
     cluster.cut_off.insert(leader);
     let next = cluster.elect();
     let refusal = cluster.administer(next, AdminAction::Upgrade).unwrap_err();
     assert!(refusal.contains("node A is unreachable"), "{refusal}");
     cluster.cut_off.clear();
+    assert_eq!(levels(&mut cluster), [LATEST; 3]);
+}
+
+#[test]
+fn level_of_the_previous_release_stays_until_an_operator_upgrades() {
+    let mut cluster = Cluster::reporting(&[1, 0, 0]);
+    set_level_of_c(&mut cluster, FeatureLevel::PREVIOUS);
+    let leader = cluster.elect();
+    set_level_of_c(&mut cluster, FeatureLevel::LATEST);
     assert_eq!(levels(&mut cluster), [PREVIOUS; 3]);
-    assert_eq!(cluster.administer(next, AdminAction::Upgrade), Ok(LATEST.into()));
+    assert_eq!(cluster.administer(leader, AdminAction::Upgrade), Ok(LATEST.into()));
     assert_eq!(levels(&mut cluster), [LATEST; 3]);
 }
 
 #[test]
 fn new_leader_knows_of_an_upgrade_that_its_worker_thread_is_applying() {
-    let mut cluster = Cluster::reporting(&[1, 0, 0]);
-    set_level_of_c(&mut cluster, FeatureLevel::PREVIOUS);
-    let leader = cluster.elect();
-    set_level_of_c(&mut cluster, FeatureLevel::LATEST);
-    cluster.tick(10);
-    let limits = raftkv_replica::limits::Limits::default().with_entries_on_loop(0);
-    for id in cluster.others(leader) {
+    let mut cluster = stored_at(FeatureLevel(PREVIOUS - 1), &[]);
+    let settings = Settings { priority: 1, ..Settings::default() };
+    cluster.configure(node("A"), |replica| replica.with_settings(settings));
+    let limits = Limits::default().with_entries_on_loop(0);
+    for id in cluster.others(node("A")) {
         cluster.configure(id, |replica| replica.with_limits(limits));
     }
     cluster.holds_work = true;
-    cluster.administer(leader, AdminAction::Upgrade).unwrap();
-    cluster.tick(10);
+    let leader = cluster.elect();
+    assert_eq!(levels(&mut cluster)[0], PREVIOUS);
     cluster.cut_off.insert(leader);
     let next = cluster.elect();
-    assert_eq!(cluster.replica(next).keyspace().cluster().level, FeatureLevel::PREVIOUS);
-    let request = cluster.submit_batch(next, gated_request());
+    assert!(cluster.replica(next).keyspace().cluster().level < FeatureLevel::PREVIOUS);
+    let request = cluster.submit(next, "SET n new");
     cluster.holds_work = false;
     cluster.finish(next);
     cluster.tick(10);
     assert_eq!(cluster.outcome(request), Some(&Ok(vec![Reply::Ok])));
+    let is_upgrade = |entry: &&Entry| {
+        matches!(&entry.payload, Payload::Command(payload)
+            if matches!(AdminEntry::decode(payload), Some(AdminEntry::Upgrade(_))))
+    };
+    assert_eq!(cluster.logs[&next].iter().filter(is_upgrade).count(), 1);
 }
 
 #[test]
-fn gated_command_never_reaches_the_log() {
-    let mut cluster = Cluster::reporting(&[1, 0, 0]);
-    set_level_of_c(&mut cluster, FeatureLevel::PREVIOUS);
-    let leader = cluster.elect();
-    let last = cluster.replica(leader).raft().last();
-    let replies = cluster.run_batch(leader, gated_request()).unwrap();
-    let [Reply::Error(text)] = &replies[..] else { panic!("{replies:?}") };
-    assert!(String::from_utf8_lossy(text).contains("raftkv cluster upgrade"));
-    assert_eq!(cluster.replicas[&leader].raft().last(), last);
+fn gated_command_reaches_the_log_only_at_its_level() {
+    for level in [FeatureLevel::PREVIOUS, FeatureLevel::LATEST] {
+        let mut cluster = Cluster::reporting(&[1, 0, 0]);
+        set_level_of_c(&mut cluster, level);
+        let leader = cluster.elect();
+        let last = cluster.replica(leader).raft().last();
+        let replies = cluster.run_batch(leader, gated_request()).unwrap();
+        let is_logged = cluster.replicas[&leader].raft().last() != last;
+        assert_eq!(is_logged, level == FeatureLevel::LATEST);
+        match &replies[..] {
+            [Reply::Ok] if is_logged => {}
+            [Reply::Error(text)] if !is_logged => {
+                assert!(String::from_utf8_lossy(text).contains("raftkv cluster upgrade"));
+            }
+            _ => panic!("{replies:?}"),
+        }
+    }
 }
 
 #[test]
