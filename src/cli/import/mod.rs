@@ -46,7 +46,7 @@ mod steps;
 mod survey;
 mod verify;
 
-use anyhow::{anyhow, ensure};
+use anyhow::anyhow;
 use raftkv_storage::keyspace::rdb_file::ReadError;
 
 use crate::output::{self, Report};

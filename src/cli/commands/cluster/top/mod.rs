@@ -8,7 +8,7 @@ mod source;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use raftkv_api_client::{Error, ErrorCode};
+use raftkv_api_client::ErrorCode;
 use raftkv_archive::timestamp;
 use raftkv_config::flags::units::time_in;
 use rustix::termios::tcgetwinsize;
