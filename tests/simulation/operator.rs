@@ -109,10 +109,6 @@ impl World {
         true
     }
 
-    fn server_below(&self, level: FeatureLevel) -> Option<usize> {
-        self.servers.iter().position(|server| server.settings.supported_level < level)
-    }
-
     /// Returns whether the correct clocks were a quorum of every configuration so far.
     fn has_kept_clock_majority(&self) -> bool {
         let is_correct = |id| self.position(id) >= self.plan.wrong_clocks_max();
@@ -120,17 +116,27 @@ impl World {
         !self.plan.has_wrong_clocks() || all.all(|logged| is_quorum(logged, is_correct))
     }
 
-    /// Checks a new entry: every member supports its feature level, and its timestamp is not ahead
-    /// of the correct clocks if those are a majority.
+    /// Checks that the level of an upgrade entry is supported by every member of the configuration
+    /// that precedes the entry in a server's log. A removed server may stay on its old release.
+    pub(crate) fn check_upgrade(&self, name: NodeId, entry: &Entry) {
+        let Payload::Command(payload) = &entry.payload else { return };
+        let Some(AdminEntry::Upgrade(level)) = AdminEntry::decode(payload) else { return };
+        let members = self.checks.members.before(name, entry.id.index, &self.checks.logs).members();
+        let is_old =
+            |id: &NodeId| self.servers[self.position(*id)].settings.supported_level < level;
+        if let Some(old) = members.into_iter().find(is_old) {
+            violation!("feature level", "{name} logs {level}, beyond its member {old}");
+        }
+    }
+
+    /// Counts a new upgrade entry, and checks that the timestamp of a new entry is not ahead of the
+    /// correct clocks if those are a majority.
     pub(crate) fn check_proposal(&mut self, name: NodeId, entry: &Entry) {
         let Payload::Command(payload) = &entry.payload else { return };
-        if let Some(AdminEntry::Upgrade(level)) = AdminEntry::decode(payload) {
-            if let Some(old) = self.server_below(level) {
-                violation!("feature level", "{name} proposes {level}, beyond {}", self.names[old]);
-            }
-            if self.plan.faults.contains(&Fault::RollingUpgrade) {
-                self.count_fault(Fault::RollingUpgrade);
-            }
+        if let Some(AdminEntry::Upgrade(_)) = AdminEntry::decode(payload)
+            && self.plan.faults.contains(&Fault::RollingUpgrade)
+        {
+            self.count_fault(Fault::RollingUpgrade);
         }
         let (stamp, _) = command::decode(payload).expect("a leader proposes valid entries");
         let ahead_ms = stamp.time_ms.saturating_sub(EPOCH_MS + self.now / MS);

@@ -74,6 +74,11 @@ impl Members {
         (last(&self.configurations, matches).1, last(&self.rosters, matches).1)
     }
 
+    /// Returns the last configuration before an index in a server's log.
+    pub(crate) fn before(&self, node: NodeId, index: Index, logs: &Logs) -> &Configuration {
+        last(&self.configurations, |id| id.index < index && logs.holds(node, id)).1
+    }
+
     /// Returns the last committed configuration and its entry.
     pub(crate) fn committed(&self, logs: &Logs) -> (EntryId, &Rc<Configuration>) {
         last(&self.configurations, |id| logs.is_committed(id))

@@ -62,6 +62,7 @@ impl World {
     pub(crate) fn check_members(&mut self, at: usize, write: &Write) {
         let name = self.names[at];
         for entry in &write.entries {
+            self.check_upgrade(name, entry);
             if let Some(old) = self.checks.members.record(name, entry, &self.checks.logs)
                 && let Payload::Configuration(new) = &entry.payload
             {
