@@ -340,7 +340,8 @@ pub(super) fn check_replies(
 
 /// Returns whether a transaction can be a step of a pipeline: its session commands may run late,
 /// and none of its data commands needs a worker thread. It must end in the database in which it
-/// begins, because later commands are batched before it is known to commit.
+/// begins, because later commands are batched before it is known to commit. It must have no WAIT,
+/// which would report success although the store has refused an earlier write of the pipeline.
 pub(super) fn is_deferrable(session: &Session, queue: &CommandQueue) -> bool {
     let mut db = session.db;
     let is_deferrable = |Queued { spec, args, .. }| {
@@ -348,8 +349,11 @@ pub(super) fn is_deferrable(session: &Session, queue: &CommandQueue) -> bool {
             db = selected;
             true
         } else if classify::is_session_call(spec, &args) {
-            matches!(Command::new(spec, &args).kind, CallKind::Ping | CallKind::Stateless)
-                || classify::is_deferrable(session, spec, &args)
+            match Command::new(spec, &args).kind {
+                CallKind::Ping | CallKind::Stateless => true,
+                CallKind::Wait => false,
+                _ => classify::is_deferrable(session, spec, &args),
+            }
         } else {
             !spec.is_heavy()
         }
