@@ -73,9 +73,6 @@ pub trait Store: Send + Sync + 'static {
     /// empty batch, which is a local read barrier.
     fn feature_level(&self) -> FeatureLevel;
 
-    /// Returns whether [`Store::execute`] takes a [joined](Batch::join) batch.
-    fn takes_joined_batches(&self) -> bool;
-
     /// Returns whether the store has extended its request timeouts, because of a long script.
     fn is_delayed_by_script(&self) -> bool;
 

@@ -157,15 +157,16 @@ async fn a_pipeline_has_transactions_and_databases() {
 #[tokio::test]
 async fn a_failed_batch_ends_the_pipeline_and_each_outcome_is_reported() {
     let node = Node::start(Options::default()).await;
-    // LASTSAVE and CONFIG each wait for the batch before them.
-    let body = r#"[["SET","a",1],["TIME",1],["LASTSAVE"],["SET","b",1],["PING"],["DBSIZE"],
+    // SLOWLOG RESET and CONFIG SET each wait for the batch before them.
+    let body = r#"[["SET","a",1],["TIME",1],["SLOWLOG","RESET"],["SET","b",1],["PING"],["DBSIZE"],
         ["CONFIG","SET","slowlog-max-len",7],["SET","c",1]]"#;
     let overloaded = Error::Unavailable(Unavailable::Overloaded);
     for (error, status, code) in
         [(Error::Unknown, 504, "unknown_outcome"), (overloaded, 503, "overloaded")]
     {
         node.http.kv.fail_after(1, error.clone());
-        let expected = json!(["OK", "command_failed", 0, code, "PONG", code, "not_run", "not_run"]);
+        let expected =
+            json!(["OK", "command_failed", "OK", code, "PONG", code, "not_run", "not_run"]);
         assert_eq!(node.outcomes(&[], body).await, expected);
         node.http.kv.fail_after(0, error);
         assert_eq!(node.run(body).await.0, status);
@@ -180,7 +181,6 @@ async fn a_failed_batch_ends_the_pipeline_and_each_outcome_is_reported() {
 #[tokio::test]
 async fn steps_behind_a_failed_transaction_are_reported_as_not_run() {
     let node = Node::start(Options::default()).await;
-    node.http.kv.invite_joined_batches();
     node.http.kv.fail_after(1, Error::Unknown);
     let body = r#"[["SET","a",1],["SLOWLOG","RESET"],["MULTI"],["INCR","a"],["INCR","a"],["EXEC"],
         ["GET","a"]]"#;

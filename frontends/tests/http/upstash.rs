@@ -171,7 +171,7 @@ async fn an_unknown_outcome_is_a_json_error_that_says_so() {
     let node = Node::start(Options::default()).await;
     node.http.kv.fail_after(1, Error::Unknown);
     let script = r#"
-        POST /pipeline [["DEL","a"],["LASTSAVE"],["DEL","b"]] => 200 0},{"error":"TIMEOUT The
+        POST /pipeline [["DEL","a"],["SLOWLOG","RESET"],["DEL","b"]] => 200 OK"},{"error":"TIMEOUT
         POST / ["INCR","n"] => 504 {"error":"TIMEOUT The outcome is unknown
         POST /pipeline [["INCR","n"],["GET",null]] => 504 {"error":"TIMEOUT
         POST /multi-exec [["INCR","n"],["INCR","n"]] => 504 {"error":"TIMEOUT"#;

@@ -74,7 +74,7 @@ async fn write_behind_reads_that_have_waited_is_dropped_unless_its_client_has_st
         client.ask_arrays("GET k").await;
         let (_, read) = started.try_recv().unwrap();
         if !has_stayed {
-            client.ask("GET k|CLIENT SETNAME x|INCR n").await;
+            client.ask("GET k|SLOWLOG RESET|INCR n").await;
             client.half_close().await;
         }
         let later = std::time::Instant::now() + Duration::from_secs(3);

@@ -56,14 +56,13 @@ async fn commands_gather_until_their_predecessor_has_a_position() {
 
 #[tokio::test(start_paused = true)]
 async fn other_requests_wait_for_the_batches_in_flight() {
-    let (mut client, started) = connect();
+    let kv = Memory::upgraded(Routing::Redirect);
+    let (mut client, started) = (Client::connect(&server(&kv)), kv.intercept());
     let first = start(&mut client, &started, "INCR a").await;
     assert_eq!(client.ask_arrays("MULTI|INCR b|EXEC|INCR c").await, "");
-    assert!(started.try_recv().is_err());
+    assert!(started.try_recv().is_err() && kv.batches().is_empty());
     answer(first, Ok(&[5]));
-    assert_eq!(client.read().await, ":5");
-    answer(started.try_recv().unwrap().1, Ok(&[6]));
-    assert_eq!(client.read().await, "+OK +QUEUED *1 :1 :6");
+    assert_eq!(client.read().await, ":5 +OK +QUEUED *1 :1 :1");
 }
 
 #[tokio::test(start_paused = true)]

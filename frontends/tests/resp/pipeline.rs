@@ -64,11 +64,13 @@ async fn one_socket_read_becomes_one_batch() {
 }
 
 #[tokio::test]
-async fn order_dependent_session_command_runs_after_the_pending_batch() {
-    for command in ["CLIENT ID", "WAIT 0 0", "INFO cluster", "TIME", "HELLO 2", "CLUSTER MYID"] {
+async fn session_command_divides_a_batch_only_if_later_commands_may_depend_on_it() {
+    let late = ["CLIENT ID", "WAIT 0 0", "INFO cluster", "TIME", "HELLO 2", "CLUSTER MYID"];
+    for command in late.into_iter().chain(["HELLO 3", "SLOWLOG RESET", "CONFIG RESETSTAT"]) {
         let kv = Memory::counting();
         talk(&kv, &[words("SET a 1"), words(command), words("SET a 2")].concat()).await;
-        assert_eq!(kv.batches(), [1, 1], "{command}");
+        let batches: &[usize] = if late.contains(&command) { &[2] } else { &[1, 1] };
+        assert_eq!(kv.batches(), batches, "{command}");
     }
 }
 

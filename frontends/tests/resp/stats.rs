@@ -47,16 +47,16 @@ async fn calls_without_a_leader_count_as_rejected() {
     let kv = Memory::new();
     kv.fail([Error::Unknown]);
     // A session command between the two puts them into separate batches.
-    let calls = ["CONFIG RESETSTAT", "SET a 1", "CLIENT ID", "GET a"];
+    let calls = ["CONFIG RESETSTAT", "SET a 1", "SLOWLOG RESET", "GET a"];
     let input: Vec<u8> = calls.into_iter().flat_map(words).collect();
     let asked = words("INFO commandstats errorstats");
     assert_eq!(
         counts(&talk(&kv, &[input, asked].concat()).await),
         [
-            "cmdstat_client|id:calls=1,rejected_calls=0,failed_calls=0",
             "cmdstat_config|resetstat:calls=1,rejected_calls=0,failed_calls=0",
             "cmdstat_get:calls=1,rejected_calls=0,failed_calls=0",
             "cmdstat_set:calls=1,rejected_calls=0,failed_calls=1",
+            "cmdstat_slowlog|reset:calls=1,rejected_calls=0,failed_calls=0",
             "errorstat_TIMEOUT:count=1",
         ]
     );

@@ -349,10 +349,6 @@ impl Store for Handle {
         self.shared.feature_level().max(FeatureLevel::PREVIOUS)
     }
 
-    fn takes_joined_batches(&self) -> bool {
-        true
-    }
-
     fn is_delayed_by_script(&self) -> bool {
         self.shared.script_delay_ms() > 0
     }

@@ -324,10 +324,11 @@ impl<'a> Executor<'a> {
     }
 
     /// Returns whether this node takes joined batches now. A request with an idempotency key has
-    /// none, because its repeat may reach a node that does not.
+    /// none, because its repeat may reach a node that does not. Nor has a proxy's request that
+    /// restores a session, whose commands must each have run before the next one begins.
     pub(super) fn can_join(&self) -> bool {
         !self.has_key()
-            && self.context.shared.backend.store.takes_joined_batches()
+            && self.proxied.as_ref().is_none_or(|request| !request.is_restore)
             && refusal(&self.cluster, self.is_standalone).is_none()
     }
 

@@ -159,7 +159,7 @@ impl ProxiedRequest {
     pub(super) fn take_recorded_reply(&mut self) -> Option<Result<Reply, Error>> {
         self.has_ended = true;
         let reply = self.take_recorded(1).map(|replies| replies?.pop()).transpose()?;
-        // Only a joined attempt records that it has found nothing, and this node joins none yet.
+        // Only a joined attempt records that it has found nothing, and this one is not joined.
         let is_attempt = reply.as_ref().is_ok_and(is_nothing);
         Some(if is_attempt { Err(Error::Unavailable(Unavailable::Busy)) } else { reply })
     }

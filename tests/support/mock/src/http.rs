@@ -40,7 +40,6 @@ struct Inner {
     cluster: watch::Sender<Arc<Cluster>>,
     level: Mutex<FeatureLevel>,
     routing: Mutex<Routing>,
-    takes_joined_batches: Mutex<bool>,
     access: Mutex<Arc<Access>>,
     /// The result that replaces those of later calls.
     override_with: Mutex<Option<Result<Vec<Reply>, Error>>>,
@@ -87,7 +86,6 @@ impl Memory {
             cluster: watch::Sender::new(Arc::new(cluster)),
             level: Mutex::default(),
             routing: Mutex::default(),
-            takes_joined_batches: Mutex::default(),
             access: Mutex::default(),
             override_with: Mutex::default(),
             exempt_calls: Mutex::default(),
@@ -110,12 +108,6 @@ impl Memory {
 
     pub fn set_routing(&self, routing: Routing) {
         *self.0.routing.lock().unwrap() = routing;
-    }
-
-    /// Makes the frontend send pipelines as joined batches. This store can fail a joined batch, but
-    /// cannot run one.
-    pub fn invite_joined_batches(&self) {
-        *self.0.takes_joined_batches.lock().unwrap() = true;
     }
 
     pub fn access(&self) -> Arc<Access> {
@@ -158,12 +150,21 @@ impl Memory {
         patiently(calls.wait_for(|calls| *calls >= times)).await.unwrap();
     }
 
-    async fn carry_out(&self, batch: Batch) -> Result<Vec<Reply>, Error> {
+    async fn carry_out(&self, mut batch: Batch) -> Result<Vec<Reply>, Error> {
         if let Some(answer) = self.arrive().await {
             return answer;
         }
         let (keyspace, index) = &mut *self.0.keyspace.lock().unwrap();
-        let (reads, entry) = batch.into_parts(EntryHeader::new(CLOCK_MS, 1));
+        let header = EntryHeader::new(CLOCK_MS, 1);
+        batch.keep_steps(1);
+        if let Some((replies, entry)) = super::run_watch_block(&batch, keyspace, *index, header) {
+            if let Some(entry) = entry {
+                *index += 1;
+                keyspace.apply(*index, &entry);
+            }
+            return Ok(replies);
+        }
+        let (reads, entry) = batch.into_parts(header);
         let mut replies = keyspace.read(&reads, CLOCK_MS);
         if let Some(entry) = entry {
             *index += 1;
@@ -255,10 +256,6 @@ impl Store for Memory {
 
     fn feature_level(&self) -> FeatureLevel {
         *self.0.level.lock().unwrap()
-    }
-
-    fn takes_joined_batches(&self) -> bool {
-        *self.0.takes_joined_batches.lock().unwrap()
     }
 
     fn cluster(&self) -> watch::Receiver<Arc<Cluster>> {

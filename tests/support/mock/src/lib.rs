@@ -1,4 +1,7 @@
 //! Mock stores for frontend tests: an in-memory keyspace in place of a replicated node.
+//!
+//! A store may answer any prefix of a joined batch. These stores answer the shortest one: its first
+//! step, or its first WATCH together with the transaction.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![allow(missing_docs, reason = "items are public only so that the tests can import them")]
@@ -9,7 +12,12 @@ pub mod resp;
 
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use raftkv_frontends::backend::{DispatcherSlot, SessionCalls};
+use raftkv_storage::keyspace::command::{Batch, EntryHeader};
+use raftkv_storage::keyspace::script::Speculation;
+use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_test_support::keyspace::interpreter::Steps;
 
 /// The dispatcher of the newest server. A test may start several on one store.
 #[derive(Default)]
@@ -23,6 +31,20 @@ impl DispatcherSlot for LatestDispatcher {
     fn current(&self) -> Option<Arc<dyn SessionCalls>> {
         self.0.lock().unwrap().clone()
     }
+}
+
+/// Evaluates a WATCH that is joined with its transaction, as a leader does. Returns the replies,
+/// and the entry that is to follow `last_index`. Returns `None` if the batch is not joined.
+fn run_watch_block(
+    batch: &Batch,
+    keyspace: &Keyspace,
+    last_index: u64,
+    header: EntryHeader,
+) -> Option<(Vec<Reply>, Option<Bytes>)> {
+    batch.steps().first()?;
+    let mut fork = Speculation::new(keyspace);
+    let evaluated = fork.evaluate(batch, last_index + 1, header, 64 << 20, &mut Steps);
+    Some((evaluated.replies, evaluated.effects.and_then(|it| it.into_parts(header).1)))
 }
 
 /// Panics with a formatted message, as a bug that quotes a client's value would.

@@ -270,10 +270,11 @@ impl Memory {
         replies
     }
 
-    async fn carry_out(&self, batch: Batch) -> Result<Vec<Reply>, Error> {
+    async fn carry_out(&self, mut batch: Batch) -> Result<Vec<Reply>, Error> {
         // As in a real store, the reply is not immediate.
         tokio::task::yield_now().await;
         self.panic_if_asked();
+        batch.keep_steps(1);
         self.0.batches.lock().unwrap().push(batch.len());
         if let Some(error) = self.0.failures.lock().unwrap().pop_front() {
             return Err(error);
@@ -293,6 +294,12 @@ impl Memory {
             Mode::Real => {
                 let batch = self.with_old_watch(batch);
                 let (origin, stamp) = (batch.origin(), self.stamp());
+                let (keyspace, index) = (&self.0.keyspace, self.index());
+                let block = super::run_watch_block(&batch, &keyspace.lock().unwrap(), index, stamp);
+                if let Some((replies, entry)) = block {
+                    entry.inspect(|entry| drop(self.apply(origin, entry)));
+                    return Ok(replies);
+                }
                 let mut report = batch.wants_read_report().then(|| ReadReport::after(self.index()));
                 let (reads, entry) = batch.into_parts(stamp);
                 let mut replies = self.0.keyspace.lock().unwrap().read(&reads, stamp.time_ms);
@@ -433,10 +440,6 @@ impl Store for Memory {
 
     fn observe(&self, observer: Arc<dyn Observer>) {
         *self.0.observer.lock().unwrap() = Some(observer);
-    }
-
-    fn takes_joined_batches(&self) -> bool {
-        false
     }
 
     store_defaults!();

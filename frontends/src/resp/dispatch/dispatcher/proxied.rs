@@ -118,7 +118,8 @@ impl Dispatcher<'_> {
 
     /// Returns whether the fast path may add data commands to the request.
     pub(crate) fn batches_proxied(&mut self) -> bool {
-        !self.proxied().has_ended
+        let request = self.proxied();
+        !request.has_ended && !request.is_restore
     }
 
     /// Marks the place after the request's first `commands`, the last of which took the slow path.
