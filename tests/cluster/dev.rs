@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value, http, http_get};
 use raftkv_test_support::process::{
     Permit, Process, assert_says, cli, free_port, program, run_to_end, wait_for, wait_until,
@@ -100,6 +101,7 @@ fn busy_port_of_any_node_is_an_error_before_data_is_created() {
     assert!(!dir.path().join("data").exists());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn data_with_a_password_or_in_use_is_explained() {
     let (_permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());
@@ -115,6 +117,7 @@ fn data_with_a_password_or_in_use_is_explained() {
     assert!(output.contains("has a password or users from an earlier run"), "{output}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn data_of_another_number_of_nodes_is_explained_and_left_alone() {
     let (_permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());
@@ -130,6 +133,7 @@ fn data_of_another_number_of_nodes_is_explained_and_left_alone() {
     wait_until("node B", || dir.path().join("two/B/IDENTITY").exists());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn killed_node_is_named_and_starts_again_from_the_playground_and_by_the_printed_command() {
     let _permit = Permit::shared();
@@ -153,6 +157,7 @@ fn killed_node_is_named_and_starts_again_from_the_playground_and_by_the_printed_
     assert!(dev.control("restart"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn application_port_hides_faults_of_its_node_and_a_restarted_node_ends_with_dev() {
     let (_permit, dir, first) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());
@@ -206,10 +211,11 @@ fn application_port_has_the_tls_and_the_password_of_the_nodes() {
 }
 
 /// With only an ACL file, `raftkv dev` has no login with which it could upgrade the data.
+#[needs("slow-tests")]
 #[test]
 fn application_port_serves_old_data_before_and_after_its_upgrade() {
     let (_permit, dir, first) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());
-    unpack(dir.path(), "format-10", "./data");
+    unpack(dir.path(), "format-10", &["data"]);
     fs::create_dir(dir.path().join("old")).unwrap();
     fs::rename(dir.path().join("data"), dir.path().join("old/A")).unwrap();
     fs::write(dir.path().join("acl"), "user default on >secret ~* &* +@all\n").unwrap();
@@ -242,6 +248,7 @@ fn application_port_is_any_free_one_if_its_own_is_taken() {
     assert_eq!(reply, Value::Integer(1));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn node_that_restarts_itself_stays_in_the_playground() {
     let (_permit, dir, grpc) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());

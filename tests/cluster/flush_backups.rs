@@ -33,7 +33,7 @@ fn pipeline(node: &Node, commands: &str) {
 }
 
 /// Returns the node's list of flushes, once no backup is pending.
-fn settled(node: &Node) -> Value {
+pub(crate) fn settled(node: &Node) -> Value {
     wait_for("the flush backups", || {
         let (status, body) = http_get(node.address(Port::Http), "/backup/flushes").ok()?;
         let list: Value = serde_json::from_slice(&body).ok().filter(|_| status == 200)?;

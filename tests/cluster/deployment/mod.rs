@@ -4,6 +4,7 @@ mod data_dir;
 mod partial_failures;
 mod portable;
 pub(crate) mod released_data;
+mod released_flushes;
 mod released_shards;
 mod released_timelines;
 mod service_manager;

@@ -8,16 +8,19 @@
 //! To add a tarball, run `data_and_backups_of_every_released_format_open_whole` with
 //! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE` and `--include-ignored`.
 
+use std::fs::File;
+use std::io::BufWriter;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use flate2::read::GzDecoder;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{
-    Cluster, Node, Port, assert_says, cli, run_to_end, wait_for, wait_until,
+    Cluster, Node, Port, Process, assert_says, cli, run_to_end, wait_for, wait_until,
 };
 use raftkv_test_support::releases::Release;
 
@@ -148,6 +151,9 @@ const DATA: &[(u8, &str, &str, &str)] = &[
         "XLEN %trimmed",
         "1",
     ),
+    (13, "CONFIG SET slowlog-max-len 77", "CONFIG GET slowlog-max-len", "slowlog-max-len 77"),
+    // The cluster stores the index of its last flush.
+    (13, "SELECT 5|SET %flushed v|FLUSHDB", "SELECT 5|EXISTS %flushed", "0"),
 ];
 /// State in the snapshot that the log changes: the first format, the write before the snapshot and
 /// the one after it, a read, and the read's reply.
@@ -195,7 +201,7 @@ fn flatten(value: &Value) -> String {
 }
 
 /// Runs commands on one connection, and returns the last reply.
-fn call(node: &Node, prefix: &str, commands: &str) -> String {
+pub(super) fn call(node: &Node, prefix: &str, commands: &str) -> String {
     let (mut client, mut reply) = (node.resp(), String::new());
     for command in commands.replace('%', prefix).split('|') {
         reply = flatten(&client.call(&command.split(' ').collect::<Vec<_>>()).unwrap());
@@ -240,19 +246,24 @@ fn tarball(name: &str) -> PathBuf {
 }
 
 pub(super) fn pack(directory: &Path, name: &str) {
-    tar(directory, "-czf", name, &["--exclude=*.tmp", "--numeric-owner", "."]);
-}
-
-/// Extracts a file or folder of a tarball, or with `.` all of it.
-pub(crate) fn unpack(directory: &Path, name: &str, member: &str) {
-    tar(directory, "-xzf", name, &["--no-same-owner", member]);
-}
-
-fn tar(directory: &Path, action: &str, name: &str, more: &[&str]) {
-    let mut command = Command::new("tar");
-    command.current_dir(directory).arg(action).arg(tarball(name)).args(more);
-    let output = run_to_end(command);
+    let mut tar = Command::new("tar");
+    tar.current_dir(directory).arg("-czf").arg(tarball(name));
+    let output = run_to_end(tar.args(["--exclude=*.tmp", "--numeric-owner", "."]));
     assert!(output.status.success(), "{output:?}");
+}
+
+/// Extracts these files and folders of a tarball, or all of it if none is named. Each call
+/// decompresses the whole tarball, which has 48 MiB of log segment for each node.
+pub(crate) fn unpack(directory: &Path, name: &str, members: &[&str]) {
+    let mut tar = Command::new("tar");
+    tar.current_dir(directory).args(["-xf", "-", "--no-same-owner"]).stdin(Stdio::piped());
+    let mut tar = Process::spawn(tar.args(members.iter().map(|member| format!("./{member}"))));
+    // gzip takes several times as long for the zeros in those segments.
+    let mut content = GzDecoder::new(File::open(tarball(name)).unwrap());
+    let mut input = BufWriter::with_capacity(1 << 16, tar.0.stdin.take().unwrap());
+    std::io::copy(&mut content, &mut input).unwrap();
+    drop(input.into_inner().unwrap());
+    assert!(tar.0.wait().unwrap().success(), "cannot extract {members:?} from {name}");
 }
 
 pub(super) fn format_of(node: &Node) -> u8 {
@@ -261,7 +272,7 @@ pub(super) fn format_of(node: &Node) -> u8 {
 }
 
 /// Writes the key file, and returns the flag that names it.
-fn key_flag(directory: &Path) -> String {
+pub(super) fn key_flag(directory: &Path) -> String {
     let path = directory.join("key");
     std::fs::write(&path, KEY).unwrap();
     format!("--archive-key-file={}", path.display())
@@ -334,7 +345,7 @@ fn record(program: &str) {
 fn assert_restores_whole(sample: &str) {
     for format in formats_from(ARCHIVE_FORMAT) {
         let mut cluster = Cluster::stopped(1, &[]);
-        unpack(cluster.dir(), &format!("format-{format}"), &format!("./{sample}"));
+        unpack(cluster.dir(), &format!("format-{format}"), &[sample]);
         let (node, source) = (&cluster.nodes[0], cluster.dir().join(sample));
         let mut restored = node.restore(&source);
         if sample.starts_with("encrypted/") {
@@ -358,7 +369,7 @@ fn data_and_backups_of_every_released_format_open_whole() {
     for format in formats_from(FIRST_FORMAT) {
         let mut cluster = Cluster::stopped(1, &[]);
         let (files, data_dir) = (cluster.dir().to_owned(), cluster.nodes[0].data_dir.clone());
-        unpack(&files, &format!("format-{format}"), ".");
+        unpack(&files, &format!("format-{format}"), &[]);
         std::fs::rename(files.join("data"), &data_dir).unwrap();
         assert_eq!(format_of(&cluster.nodes[0]), format);
         cluster.start_all();
@@ -414,7 +425,7 @@ fn command_that_a_release_has_skipped_stays_skipped() {
     }
     let mut cluster = Cluster::stopped(1, &[]);
     std::fs::create_dir(&cluster.nodes[0].data_dir).unwrap();
-    unpack(&cluster.nodes[0].data_dir, SKIP_SAMPLE, ".");
+    unpack(&cluster.nodes[0].data_dir, SKIP_SAMPLE, &[]);
     cluster.start_all();
     let node = &cluster.nodes[cluster.leader()];
     assert_eq!(call(node, "", "EXISTS before after"), "2");
@@ -448,7 +459,7 @@ fn data_that_a_capped_xadd_has_stopped_opens_whole() {
     }
     let mut cluster = Cluster::stopped(1, &[]);
     std::fs::create_dir(&cluster.nodes[0].data_dir).unwrap();
-    unpack(&cluster.nodes[0].data_dir, CRASH_SAMPLE, ".");
+    unpack(&cluster.nodes[0].data_dir, CRASH_SAMPLE, &[]);
     cluster.start_all();
     let node = &cluster.nodes[cluster.leader()];
     assert_data(node, "log:", 0..=11);

@@ -111,9 +111,8 @@ fn released_shards_and_standbys_open_whole() {
 
 fn assert_opens_whole(format: u8) {
     let mut sharded = deployment();
-    for node in &sharded.all.nodes {
-        unpack(sharded.all.dir(), &format!("shards-{format}"), &format!("./{}", node.id));
-    }
+    let ids = Vec::from_iter(sharded.all.nodes.iter().map(|node| node.id.as_str()));
+    unpack(sharded.all.dir(), &format!("shards-{format}"), &ids);
     sharded.start_all();
     wait_for_standbys(&sharded);
     assert_whole(&sharded);
@@ -138,7 +137,7 @@ fn assert_restores_whole(format: u8) {
     for sample in ["backup", "archive"] {
         let mut sharded = Sharded::stopped(2, 1, &[]);
         let dir = sharded.all.dir().to_str().unwrap().to_owned();
-        unpack(sharded.all.dir(), &format!("shards-{format}"), &format!("./{sample}"));
+        unpack(sharded.all.dir(), &format!("shards-{format}"), &[sample]);
         cli(&["restore", &format!("{dir}/{sample}"), "--node-id=A,B", "--data-dir", &dir]).unwrap();
         sharded.start_all();
         assert_whole(&sharded);

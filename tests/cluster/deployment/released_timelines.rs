@@ -121,8 +121,8 @@ fn record(program: &str) {
 /// Returns a stopped deployment that has one shard for each of these stored directories.
 fn load(format: u8, names: &[&str]) -> Sharded {
     let deployment = Sharded::stopped(names.len() as u16, 1, &[STRICT]);
+    unpack(deployment.all.dir(), &format!("timelines-{format}"), names);
     for (node, name) in deployment.all.nodes.iter().zip(names) {
-        unpack(deployment.all.dir(), &format!("timelines-{format}"), &format!("./{name}"));
         std::fs::rename(deployment.all.dir().join(name), &node.data_dir).unwrap();
     }
     deployment
@@ -131,12 +131,13 @@ fn load(format: u8, names: &[&str]) -> Sharded {
 /// Checks the stored directories of one deployment, before and after raising the feature level.
 fn assert_opens_whole(format: u8, names: &[&str], writers: &[&str]) {
     let mut deployment = load(format, names);
+    let files = Vec::from_iter(names.iter().map(|name| format!("{name}.json")));
+    let files = Vec::from_iter(files.iter().map(String::as_str));
+    unpack(deployment.all.dir(), &format!("timelines-{format}"), &files);
     let check = |Sharded { all, .. }: &Sharded| {
         let tags = TAGS.chunks(TAGS.len() / names.len());
         for ((node, name), tags) in all.nodes.iter().zip(names).zip(tags) {
-            let file = format!("./{name}.json");
-            unpack(all.dir(), &format!("timelines-{format}"), &file);
-            let recorded = std::fs::read(all.dir().join(file)).unwrap();
+            let recorded = std::fs::read(all.dir().join(format!("{name}.json"))).unwrap();
             let recorded: Value = serde_json::from_slice(&recorded).unwrap();
             assert_eq!(check_and_describe(node, &prefixes(tags, writers)), recorded, "{name}");
 

@@ -200,7 +200,7 @@ fn latest_release_is_upgraded_and_rolled_back_under_load() {
 /// Returns three voters of the latest release, at the feature level of the release before it.
 fn cluster_that_nobody_has_raised(flags: &[&str]) -> (Cluster, u8) {
     let (mut cluster, older) = (Cluster::stopped(1, flags), Release::older().last().unwrap());
-    unpack(cluster.dir(), &format!("format-{}", older.format()), "./data");
+    unpack(cluster.dir(), &format!("format-{}", older.format()), &["data"]);
     std::fs::rename(cluster.dir().join("data"), &cluster.nodes[0].data_dir).unwrap();
     cluster.nodes[0].program = Release::latest().program();
     cluster.start_all();
