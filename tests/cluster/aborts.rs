@@ -46,8 +46,8 @@ fn follow_step(bash: &mut Bash, step: usize, node: &Node) -> String {
     bash.run(&commands.replace("--config /etc/raftkv/raftkv.toml", &format!("--data-dir {dir}")))
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn runbook_keeps_every_write_before_the_entry_that_aborts() {
     let store = Store::new();
     let mut cluster = Cluster::stopped(3, &["--archive", &store.url, "--auto-join"]);
@@ -102,6 +102,7 @@ fn runbook_keeps_every_write_before_the_entry_that_aborts() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn recovery_drops_entries_only_from_the_one_that_aborts() {
     // The node has no faults, so it can write a log that goes on after the entry.
@@ -143,6 +144,7 @@ fn recovery_drops_entries_only_from_the_one_that_aborts() {
     assert_eq!([node.say("EXISTS covered kept"), node.say("EXISTS first ballast")], ["2", "0"]);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn recovery_drops_an_entry_that_panics_and_was_never_skipped() {
     let mut cluster = Cluster::ready(1, &[]);

@@ -98,6 +98,7 @@ fn two_voters_find_each_other_without_a_leader() {
     assert_settled(&cluster);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn new_node_at_an_old_address_is_not_taken_for_the_old_one() {
     let mut cluster = grown(&[&["--learner"]]);
@@ -176,6 +177,7 @@ fn lone_founder_recovers_from_the_nodes_that_joined() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn repair_without_any_peer_changes_nothing_and_a_second_cluster_is_logged() {
     let mut cluster = grown(&[&[]]);
@@ -210,6 +212,7 @@ fn empty_nodes_that_name_a_member_join_its_cluster() {
     assert_settled(&cluster);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn members_restart_although_another_cluster_answers_at_their_join_url() {
     let mut cluster = grown(&[&[], &[]]);
@@ -259,6 +262,7 @@ fn wrong_advertised_host_of_a_member_keeps_the_working_route() {
     cluster.settle();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn wiped_member_whose_join_node_is_gone_is_told_where_to_join() {
     let mut cluster = grown(&[&["--learner"]]);

@@ -121,8 +121,8 @@ fn restores_have_the_live_digests_after_failovers_outages_and_the_loss_of_all_di
     assert_eq!(store.bases().len(), 1, "no failover or outage left a gap");
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn resharding_waits_until_the_archive_and_the_standby_know_of_it() {
     let (store, new) = (Store::new(), Sharded::ready(2, 1, &[]));
     let flags = ["--strict-slots", "--archive", &store.url, "--archive-restore"];
@@ -160,6 +160,7 @@ fn leader_reports_an_archive_that_only_another_member_has() {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn log_is_kept_through_an_outage_and_a_restart() {
     let store = Store::new();
@@ -404,8 +405,8 @@ fn empty_nodes_wait_beside_an_archive_until_they_are_told_to_restore() {
     assert_eq!(store.restored().run("GET key").text(), Some("newer"));
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn promotion_names_and_fences_a_main_site_that_was_restored_automatically_and_has_grown() {
     let store = Store::new();
     let mut cluster = Cluster::stopped(1, &["--archive", &store.url, "--archive-restore"]);

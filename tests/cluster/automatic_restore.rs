@@ -4,7 +4,6 @@ use std::fs;
 use std::process::Command;
 
 use raftkv_storage::timeline::Purpose;
-use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, Node, TIMEOUT, assert_says, cli, free_port, wait_until, wait_within,
@@ -43,8 +42,8 @@ fn parent(store: &Store) -> Cluster {
     cluster
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn restore_waits_while_its_parent_serves_and_then_has_its_last_writes() {
     let store = Store::new();
     let (mut old, new) = (parent(&store), Cluster::start(1, &flags(&store)));
@@ -80,8 +79,8 @@ fn restore_that_has_waited_for_a_founder_reads_the_archive_again() {
     assert_eq!(new.run("GET key").text(), Some("late"));
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn restore_pauses_beside_its_returned_parent_and_its_replacement_fences_that() {
     let store = Store::new();
     let old = &mut parent(&store).nodes[0];

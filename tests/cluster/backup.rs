@@ -202,6 +202,7 @@ fn scheduled_backups_are_retained_and_a_failure_raises_an_alarm() {
     assert_eq!(call(&new, &[&["GET", "key"]]).text(), Some("value"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn recovered_survivor_forms_a_new_cluster_that_old_nodes_cannot_reach() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, Node, assert_says, cli, wait_for, wait_until};
 
 fn text(path: &Path) -> &str {
@@ -64,6 +65,7 @@ fn rotation_of_one_keeps_the_backup_that_it_has_just_written() {
     assert!(matches!(backups(dir.path()).len(), 1 | 2));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn file_with_writes_that_a_restore_has_rolled_back_is_kept() {
     let mut cluster = Cluster::ready(1, &[]);
@@ -138,6 +140,7 @@ fn replace(node: &Node, source: &Path, flags: &[&str]) {
     cli(&[&restore, flags].concat()).unwrap();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn replacement_keeps_the_latest_users_that_any_server_has() {
     let mut cluster = Cluster::ready(3, &[]);
@@ -165,6 +168,7 @@ fn replacement_keeps_the_latest_users_that_any_server_has() {
     cluster.nodes[0].cli(&["backup", text(&file)]).unwrap();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restore_to_a_point_keeps_the_archives_last_users_unless_told_otherwise() {
     let dir = tempfile::tempdir().unwrap();

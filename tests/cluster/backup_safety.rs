@@ -128,6 +128,7 @@ fn backup_that_is_dated_in_the_future_is_pruned_before_newer_data() {
     wait_until("its deletion", || !future.exists());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn empty_nodes_wait_beside_their_backups_unless_their_cluster_runs() {
     let root = tempfile::tempdir().unwrap();

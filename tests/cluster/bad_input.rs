@@ -7,7 +7,6 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, Port, assert_says, cli, free_port, program, refusal, wait_for,
@@ -53,8 +52,8 @@ async fn a_port_that_a_client_has_is_waited_for() {
     one.leader();
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn a_node_with_the_data_of_another_cluster_is_refused_and_ends() {
     let mut ours = Cluster::ready(3, &[]);
     let mut theirs = Cluster::ready(3, &[]);

@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::thread::sleep;
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_for, wait_until};
 
@@ -80,6 +81,7 @@ fn write_that_waits_for_a_leader_is_dropped_when_its_client_leaves() {
     assert_only_stayer_ran(&cluster.nodes[at], stayer);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn write_that_waits_behind_a_script_is_dropped_when_its_client_leaves() {
     let cluster = Cluster::ready(3, &[FORWARD, "--script-time-limit-ms=60000"]);

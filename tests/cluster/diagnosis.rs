@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Resp, Value};
 use raftkv_test_support::process::{
     Cluster, FORWARD, Node, Port, TIMEOUT, assert_says, wait_for, wait_until,
@@ -184,6 +185,7 @@ fn monitors_show_each_command_once_across_a_change_of_leader() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn member_that_hangs_is_omitted_and_named_until_it_is_back() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);

@@ -286,13 +286,13 @@ fn run_rounds(mode: &str) {
     cluster.assert_converged();
 }
 
-#[needs("redis-8.8")]
+#[needs("redis-8.8", "slow-tests")]
 #[test]
 fn forwarded_pipelines_match_redis_through_failovers() {
     run_rounds(FORWARD);
 }
 
-#[needs("redis-8.8")]
+#[needs("redis-8.8", "slow-tests")]
 #[test]
 fn redirected_pipelines_run_a_prefix_that_matches_redis() {
     run_rounds("--routing=redirect");

@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, End, Node, assert_says, cli, wait_for,
@@ -24,6 +25,7 @@ fn settle(cluster: &Cluster) -> usize {
     })
 }
 
+#[needs("slow-tests")]
 #[test]
 fn wiped_node_does_not_elect_a_stale_one() {
     let mut cluster = Cluster::start(3, &[]);
@@ -76,6 +78,7 @@ fn with_old_copy() -> Cluster {
     cluster
 }
 
+#[needs("slow-tests")]
 #[test]
 fn old_copy_waits_for_the_voter_that_is_down_even_after_a_restart() {
     let mut cluster = with_old_copy();
@@ -90,6 +93,7 @@ fn old_copy_waits_for_the_voter_that_is_down_even_after_a_restart() {
     assert_eq!(cluster.run("GET acknowledged").text(), Some("v"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn directories_that_were_all_moved_start_with_the_longest_log() {
     let mut cluster = with_old_copy();
@@ -112,6 +116,7 @@ fn forced_copy_votes_without_the_voter_that_is_down() {
     cluster.leader();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn rolled_back_follower_shows_its_lag_and_catches_up() {
     let mut cluster = Cluster::start(3, &[]);
@@ -145,6 +150,7 @@ fn rolled_back_follower_shows_its_lag_and_catches_up() {
     assert_eq!(cluster.run("GET acknowledged").text(), Some("v"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn two_forced_nodes_found_a_cluster_and_the_late_third_becomes_a_voter() {
     let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);

@@ -1,6 +1,7 @@
 //! JSON documents on real nodes: replication, snapshots, failover and restarts.
 
 use raftkv_test_support::generators;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Value};
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Port, TIMEOUT, wait_for,
@@ -27,6 +28,7 @@ fn request(node: &Node, method: &str, path: &str, body: &str) -> (u16, String) {
     })
 }
 
+#[needs("slow-tests")]
 #[test]
 fn documents_survive_a_failover_a_snapshot_transfer_and_a_restart() {
     let (mut cluster, mut random) =

@@ -13,6 +13,7 @@ use raftkv::config::ConfigBuilder;
 use raftkv::{CommandError, Config, Node, NodeError, Reply};
 use raftkv_frontends::{Error, Routing, Unavailable};
 use raftkv_storage::keyspace::DbIndex;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::program;
 use tempfile::tempdir;
 
@@ -161,6 +162,7 @@ async fn shutdown_and_divergence_are_reported() {
     assert!(matches!(soon(node.stop()).await, Err(NodeError::Diverged)));
 }
 
+#[needs("slow-tests")]
 #[tokio::test]
 async fn follower_redirects_or_forwards_and_its_removal_is_reported() {
     let dir = tempdir().unwrap();

@@ -155,7 +155,7 @@ fn an_export_from_a_follower_has_whole_transactions_and_every_earlier_one() {
     });
 }
 
-#[needs("redis-cli", "redis-8.8", "valkey-9.1")]
+#[needs("redis-cli", "redis-8.8", "valkey-9.1", "slow-tests")]
 #[test]
 fn redis_cli_fetches_the_file_from_any_node_in_both_routing_modes() {
     for routing in ["--routing=redirect", "--routing=forward"] {

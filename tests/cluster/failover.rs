@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Value, http, http_get};
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, TIMEOUT, wait_for, wait_until};
 use raftkv_transport::wire::proto;
 
+#[needs("slow-tests")]
 #[test]
 fn a_killed_leader_loses_no_acknowledged_write() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
@@ -40,6 +42,7 @@ fn a_restart_of_all_loses_no_acknowledged_write() {
     cluster.assert_converged();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_clean_stop_under_load_loses_no_acknowledged_write() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
@@ -83,6 +86,7 @@ fn the_end_of_a_leader_is_noticed_by_its_streams() {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_leader_that_is_stopped_hands_over() {
     // Where a message takes a second, the first try may fail.
@@ -177,6 +181,7 @@ fn what_the_newest_snapshot_lacks_is_counted_in_changes() {
     assert_eq!(unsaved(&cluster.nodes[0]), missing + 2);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_paused_leader_serves_no_stale_read() {
     for mode in ["read-index", "lease"] {
@@ -256,6 +261,7 @@ fn dead(node: &Node, all: &[Node]) -> Option<[BTreeSet<u16>; 4]> {
     Some([by_nodes, by_slots, by_shards, by_status])
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_follower_shows_the_dead_as_the_leader_does() {
     let mut cluster = Cluster::ready(3, &[]);

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
     Cluster, assert_says, cli, free_port, program, run_to_end, wait_for,
@@ -129,6 +130,7 @@ fn invalid_configuration_ends_a_start_and_a_check_with_status_2() {
     assert!(status == Some(2) && text.contains("belongs to node A"), "{status:?} {text}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn values_that_would_be_misread_end_a_start_and_a_check() {
     let dir = tempfile::tempdir().unwrap();
@@ -230,6 +232,7 @@ fn usage_errors_name_the_cause_and_the_next_step() {
     assert_says(&error_of(SERVE, &[("RAFTKV_PRIORITY", "high")]), "is from RAFTKV_PRIORITY");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn variables_that_would_be_ignored_or_misread_end_a_start_and_a_check() {
     let dir = tempfile::tempdir().unwrap();

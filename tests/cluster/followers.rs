@@ -63,6 +63,7 @@ fn a_follower_behind_the_log_catches_up_by_a_snapshot() {
     cluster.assert_converged();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn replaced_follower_gets_a_diskless_snapshot_instead_of_a_long_log() {
     let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes=1gb"]);
@@ -172,6 +173,7 @@ fn a_leader_that_stops_ends_what_waits() {
 }
 
 /// Whoever is asked, and whatever becomes of the leader.
+#[needs("slow-tests")]
 #[test]
 fn after_readonly_followers_answer_with_what_was_written_last() {
     let mut cluster = Cluster::start(3, &[]);

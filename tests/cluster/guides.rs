@@ -79,8 +79,8 @@ fn follow_guide(page: &str, dir: &Path) {
 }
 
 /// No guide may leave a password, a setting or a key that makes a later one fail.
-#[needs("redis-cli", "curl", "jq", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn guides_work_in_reading_order_in_one_directory() {
     let (_permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());
     let guides = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guides");
@@ -94,44 +94,44 @@ fn guides_work_in_reading_order_in_one_directory() {
     }
 }
 
-#[needs("redis-cli")]
+#[needs("redis-cli", "slow-tests")]
 #[test]
 fn locks_guide_works_through_failovers() {
     run_through_failovers(include_str!("../../docs/guides/locks.md"));
 }
 
 /// The client test `rq` runs the page's Python example.
-#[needs("redis-cli")]
+#[needs("redis-cli", "slow-tests")]
 #[test]
 fn queues_guide_works_through_failovers() {
     run_through_failovers(include_str!("../../docs/guides/queues.md"));
 }
 
-#[needs("redis-cli")]
+#[needs("redis-cli", "slow-tests")]
 #[test]
 fn sessions_guide_works_through_failovers() {
     run_through_failovers(include_str!("../../docs/guides/sessions.md"));
 }
 
-#[needs("curl", "jq")]
+#[needs("curl", "jq", "slow-tests")]
 #[test]
 fn http_guide_works_through_failovers() {
     run_through_failovers(include_str!("../../docs/guides/http.md"));
 }
 
-#[needs("redis-cli")]
+#[needs("redis-cli", "slow-tests")]
 #[test]
 fn scripts_guide_works_through_failovers() {
     run_through_failovers(include_str!("../../docs/guides/scripts.md"));
 }
 
-#[needs("redis-cli")]
+#[needs("redis-cli", "slow-tests")]
 #[test]
 fn json_guide_works_through_failovers() {
     run_through_failovers(include_str!("../../docs/guides/json.md"));
 }
 
-#[needs("redis-cli")]
+#[needs("redis-cli", "slow-tests")]
 #[test]
 fn search_guide_works_through_failovers() {
     run_through_failovers(include_str!("../../docs/guides/search.md"));

@@ -68,6 +68,7 @@ fn status_follows_a_cluster_into_an_outage() {
     await_healthy(&cluster.nodes[0]);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn three_ready_nodes_survive_a_failure() {
     let mut cluster = Cluster::ready(1, &[]);
@@ -80,6 +81,7 @@ fn three_ready_nodes_survive_a_failure() {
     assert_ne!(cluster.leader(), 0);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn follower_that_cannot_dial_the_leader_is_not_ready() {
     let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
@@ -106,6 +108,7 @@ fn follower_that_cannot_dial_the_leader_is_not_ready() {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn no_node_is_ready_while_a_majority_of_disks_hangs() {
     let mut cluster = Cluster::stopped(3, &[FORWARD, DEFAULT_TIMEOUT]);

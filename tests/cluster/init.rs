@@ -144,8 +144,8 @@ fn archive_is_written_by_a_new_cluster_and_inherited_by_an_added_node() {
     assert_says(&site.read("prod/A/raftkv.toml"), "archive = \"s3://b/p\"");
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn three_servers_are_restored_from_their_newest_backup_and_a_node_is_added() {
     let mut site = Site::running("ABC");
     site.put("saved");
@@ -309,6 +309,7 @@ fn renewal_and_a_new_password_reach_every_copy() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn moved_or_replaced_node_keeps_its_settings_and_leaves_no_old_address() {
     let site = Site::new();
@@ -420,6 +421,7 @@ fn files_for_servers_fit_the_package_and_are_valid_from_any_directory() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn init_overwrites_nothing_and_leaves_nothing_after_an_error() {
     let site = Site::new();

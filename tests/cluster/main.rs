@@ -2,10 +2,16 @@
 //!
 //! Tests run in parallel, each with its own ports and directory. A test that saturates the machine
 //! or is sensitive to load begins with `Permit::exclusive()`, and is marked
-//! `#[ignore = "heavy"]`. `.ci/run heavy` runs those.
+//! `#[ignore = "heavy"]`.
 //!
-//! A test that takes more than about ten seconds beside the others on two cores is marked
-//! `#[needs("slow-tests")]`, so that only CI runs it by default.
+//! A test's duration beside the others on two cores decides where it runs. `.ci/run tests` records
+//! it in `target/ci/test-times`.
+//!
+//! | Duration | Attribute | Runs in |
+//! |---|---|---|
+//! | Up to about 8 s | None | `cargo test` and the gate |
+//! | Up to about 20 s, and any test of stored data | `#[needs("slow-tests")]` | The gate |
+//! | Longer | `#[ignore = "long"]` | `.ci/run heavy`, with the heavy tests |
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

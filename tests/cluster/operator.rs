@@ -8,6 +8,7 @@ use raftkv_replica::persist;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::Payload;
 use raftkv_storage::wal::{Record, WalOptions};
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Resp, Value, http_get};
 use raftkv_test_support::process::shim::Shim;
 use raftkv_test_support::process::{
@@ -59,6 +60,7 @@ fn boot_a_day_behind_then_ntp_step_expires_no_lock() {
     assert_time_is_right(&cluster);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn first_ntp_step_on_a_new_cluster_keeps_ttls_and_idempotency_keys() {
     let mut cluster = Cluster::stopped(3, &[]);
@@ -214,6 +216,7 @@ fn tamper(node: &Node) {
     opened.wal.sync().unwrap();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn diverged_node_stays_out_of_service_until_it_is_rebuilt() {
     let mut cluster = Cluster::ready(3, &[]);

@@ -23,6 +23,7 @@ fn reloads(node: &Node) -> usize {
     node.log().matches("loaded the data again").count()
 }
 
+#[needs("slow-tests")]
 #[test]
 fn panic_costs_one_command_also_after_an_upgrade_and_in_the_archive() {
     let store = Store::new();

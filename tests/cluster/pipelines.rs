@@ -77,6 +77,7 @@ fn syncs(node: &Node) -> u64 {
     text.lines().find_map(count).unwrap()
 }
 
+#[needs("slow-tests")]
 #[test]
 fn mixed_pipeline_takes_few_syncs_and_replies_as_sequential_commands() {
     let cluster = start();
@@ -272,8 +273,8 @@ fn permission_that_is_revoked_during_wait_applies_to_the_next_command() {
     assert!(matches!(&replies[2], Value::Error(text) if text.starts_with("NOPERM")), "{replies:?}");
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn http_pipeline_does_not_accumulate_the_replies_of_session_commands() {
     const REPLY_BYTES: usize = 512 << 10;
     const USERS: usize = 64;

@@ -21,7 +21,7 @@ fn wait_for_configuration(bash: &Bash, expected: &Json) {
     });
 }
 
-#[needs("curl", "jq")]
+#[needs("curl", "jq", "slow-tests")]
 #[test]
 fn recipes_work_as_written_through_failovers() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);

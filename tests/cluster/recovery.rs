@@ -21,7 +21,7 @@ fn json(output: Result<String, String>) -> Json {
     serde_json::from_str(&output.unwrap()).unwrap()
 }
 
-#[needs("curl", "openssl")]
+#[needs("curl", "openssl", "slow-tests")]
 #[test]
 fn runbooks_work_as_written() {
     let (_permit, [grpc, http, resp]) = (Permit::shared(), [(); 3].map(|()| free_port()));
@@ -129,8 +129,8 @@ fn url_is_never_taken_for_a_local_path() {
     }
 }
 
-#[needs("seaweedfs-4.18", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn keys_return_from_a_backup_and_an_archive_in_s3() {
     let (store, url) = (Seaweed::start(), format!("s3://{BUCKET}/production"));
     let key = store.dir.path().join("key");

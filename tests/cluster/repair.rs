@@ -137,6 +137,7 @@ fn a_node_whose_directory_is_lost_comes_back_on_an_empty_one() {
     cluster.leader();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn damaged_logs_on_all_nodes_are_refused_by_all_and_not_repaired_into_an_empty_store() {
     damage_on_all_nodes(|node| (corrupt_log(node), 0..1));

@@ -147,6 +147,7 @@ fn restored_node_admits_named_peers_that_are_empty_or_join() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn nodes_with_different_backups_do_not_serve_until_one_is_chosen() {
     let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[DEFAULT_TIMEOUT]));
@@ -217,6 +218,7 @@ fn restored_node_with_join_does_not_serve_alone() {
     assert_one_cluster(&cluster, "saved");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn clusters_that_have_served_apart_keep_their_data_and_stop_serving() {
     let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[DEFAULT_TIMEOUT]));
@@ -310,8 +312,8 @@ fn old_voters_stop_for_good_only_if_the_recovery_fences_them() {
     assert_superseded(&mut cluster.nodes[..2]);
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn restored_cluster_fences_from_any_member_at_any_address() {
     let mut old = Cluster::ready(1, &[]);
     let file = backup(&old, "kept");
@@ -357,6 +359,7 @@ fn assert_superseded(nodes: &mut [Node]) {
     assert_eq!(nodes[0].read("key"), "kept");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn archive_restores_the_replacement_unless_its_parent_has_written_later() {
     restore_from_archive_of_parent_and_replacement(true);

@@ -100,8 +100,8 @@ impl Shell {
     }
 }
 
-#[needs("curl", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn membership_page_works_as_written() {
     let mut shell = Shell::start(MEMBERS);
     let original = shell.run("Start a practice cluster").assert_members("A1 B2 C3");
@@ -225,8 +225,8 @@ fn next_section(page: &mut VecDeque<(String, String)>, title: &str) -> String {
     commands
 }
 
-#[needs("curl", "ps", "redis-cli", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn set_up_security_and_backup_pages_work_in_reading_order_with_tls() {
     let (mut shell, mut page) = (Rehearsal::start(), runbooks(SET_UP));
     assert_says(&shell.follow(&mut page, "Set up three servers"), "ssh -t 10.0.0.3 ");
@@ -273,8 +273,8 @@ fn prepare_disaster() -> (Rehearsal, [&'static str; 6]) {
     (shell, blocks.try_into().unwrap())
 }
 
-#[needs("ps", "redis-cli", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn disaster_page_recovers_a_survivor_with_tls() {
     let (mut shell, [status, compare, recover, move_aside, start, _]) = prepare_disaster();
     assert_says(&shell.on_servers(&["C"], status), "Serving");
@@ -291,8 +291,8 @@ fn disaster_page_recovers_a_survivor_with_tls() {
     assert_eq!(shell.redis("GET greeting"), "hello");
 }
 
-#[needs("ps", "redis-cli", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn disaster_page_restores_the_newest_backup_of_three_servers_with_tls() {
     let (mut shell, [.., restore]) = prepare_disaster();
     shell.run("for id in A B C; do until ls demo/$id/backups/*.backup; do sleep 0.1; done; done");

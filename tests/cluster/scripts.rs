@@ -15,6 +15,7 @@ const INCREMENT: &str = "return redis.call('incr', 'n')";
 const LIBRARY: &str = "#!lua name=counters
     redis.register_function('increment', function() return redis.call('incr', 'n') end)";
 
+#[needs("slow-tests")]
 #[test]
 fn scripts_and_functions_survive_failover_and_restart() {
     let mut cluster = Cluster::ready(3, &[]);
@@ -41,6 +42,7 @@ fn scripts_and_functions_survive_failover_and_restart() {
 }
 
 /// The default time limit is longer than the longest election timeout of this cluster.
+#[needs("slow-tests")]
 #[test]
 fn runaway_script_writes_nothing_and_causes_no_election() {
     let cluster = Cluster::ready(3, &[]);
@@ -105,8 +107,8 @@ fn version_that_a_script_reads_is_the_one_that_is_stored() {
 }
 
 /// The script runs for longer than the normal timeout of any request.
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn long_clean_up_and_the_requests_behind_it_complete() {
     const CLEAN_UP: &str = "
         local function now() local t = redis.call('time') return t[1] + t[2] / 1e6 end
@@ -141,6 +143,7 @@ fn long_clean_up_and_the_requests_behind_it_complete() {
     assert_eq!(leader.say("GET n"), "194");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn endless_script_is_named_and_one_kill_ends_the_outage() {
     const ENDLESS: &str = "while true do redis.call('incr', 'n') for _ = 1, 1e5 do end end";
@@ -181,8 +184,8 @@ fn endless_script_is_named_and_one_kill_ends_the_outage() {
 }
 
 /// The script's writes take longer to apply than a request normally waits.
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn reads_wait_without_an_error_while_a_long_script_is_applied() {
     const CLEAN_UP: &str = "local start, n = os.clock(), 0
         while os.clock() - start < 12 do

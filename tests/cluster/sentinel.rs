@@ -1,5 +1,6 @@
 //! Sentinel discovery through leader changes, in both routing modes.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_for, wait_until};
 
@@ -95,6 +96,7 @@ fn restarted_sentinel_takes_no_client_until_it_can_name_the_master() {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn failover_command_moves_the_master_to_a_voter() {
     let mut cluster = Cluster::stopped(1, &[]);

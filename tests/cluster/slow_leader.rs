@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, FORWARD, assert_says, wait_for, wait_until};
 
 use crate::metrics::await_samples;
 
+#[needs("slow-tests")]
 #[test]
 fn leader_with_a_slow_disk_hands_over_without_an_error_and_is_named() {
     let mut cluster = Cluster::stopped(3, &[FORWARD]);

@@ -70,7 +70,7 @@ fn assert_serves(cluster: &Cluster) {
     }
 }
 
-#[needs("mount-namespaces")]
+#[needs("mount-namespaces", "slow-tests")]
 #[test]
 fn nodes_that_restart_on_each_others_addresses_follow_the_corrected_names() {
     let mut cluster = named(free_port(), [1, 2, 3]);
@@ -83,7 +83,7 @@ fn nodes_that_restart_on_each_others_addresses_follow_the_corrected_names() {
     assert_serves(&cluster);
 }
 
-#[needs("mount-namespaces")]
+#[needs("mount-namespaces", "slow-tests")]
 #[test]
 fn nodes_outlast_names_that_lead_to_another_cluster() {
     let port = free_port();
@@ -108,7 +108,7 @@ fn serve_no_services(address: SocketAddr) {
 }
 
 /// Every name also leads to the other nodes, to a silent listener and to another gRPC server.
-#[needs("mount-namespaces")]
+#[needs("mount-namespaces", "slow-tests")]
 #[test]
 fn peers_are_found_among_several_addresses() {
     for uses_tls in [false, true] {

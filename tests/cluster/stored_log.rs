@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::FileExt;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, Node, wait_for};
 
@@ -36,6 +37,7 @@ fn kill_follower(cluster: &mut Cluster) -> (usize, usize) {
     (leader, away)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn follower_catches_up_from_the_disk_and_replays_its_log_at_start_up() {
     let mut cluster = Cluster::start(3, &FLAGS);
@@ -56,6 +58,7 @@ fn follower_catches_up_from_the_disk_and_replays_its_log_at_start_up() {
     assert!(log.contains("replayed=") && !log.contains("replayed=0"), "{log}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn leader_retains_less_log_than_its_snapshot_for_a_follower_that_is_down() {
     let mut cluster = Cluster::start(3, &FLAGS);
@@ -68,6 +71,7 @@ fn leader_retains_less_log_than_its_snapshot_for_a_follower_that_is_down() {
     assert!(!has_installed_snapshot(&cluster.nodes[away]));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn corrupt_old_entry_is_replaced_by_a_snapshot() {
     let mut cluster = Cluster::start(3, &FLAGS);

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, encode, http_get};
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Process, assert_says, cli, program, wait_for,
@@ -62,6 +63,7 @@ fn fill(client: &mut Resp, prefix: &str, keys: usize, bytes: usize) {
     assert_eq!(client.call(&command).unwrap().to_string(), "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn one_run_names_the_planted_causes_also_after_a_change_of_leader() {
     let cluster = Cluster::ready(3, &[FORWARD]);
@@ -116,6 +118,7 @@ fn follower_catches_up_before_it_measures_its_memory() {
     assert!((0..10).filter(has_new_key).count() >= 5);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn names_stay_text_and_omissions_are_explained() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);
@@ -176,6 +179,7 @@ impl Terminal {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn report_fits_the_terminal_outlives_its_node_and_ends_on_ctrl_c() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);

@@ -52,6 +52,7 @@ fn end(stream: &mut EventStream) -> Json {
     last.data["error"].clone()
 }
 
+#[needs("slow-tests")]
 #[test]
 fn watch_resumes_on_another_node_within_a_transaction_after_a_failover() {
     let mut cluster = Cluster::ready(3, &[]);

@@ -194,7 +194,7 @@ const KEYS: [&str; 7] = ["string", "list", "set", "ints", "zset", "hash", "strea
 
 /// Moves all values in both directions and compares them, which reveals any encoding that the two
 /// sides interpret differently.
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn values_move_from_redis_and_to_it() {
     let mut pair = Pair::start(SYSTEM);

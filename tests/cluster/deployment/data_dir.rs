@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, wait_for, wait_until};
 
@@ -32,6 +33,7 @@ fn assert_stops(mut cluster: Cluster) {
     assert!(node.log().contains("while the node was running"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn no_write_is_acknowledged_after_a_file_is_removed_or_replaced() {
     let changes: [fn(&Path) -> std::io::Result<()>; 8] = [

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http;
 use raftkv_test_support::process::shim::Shim;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, wait_for, wait_until};
@@ -16,6 +17,7 @@ fn start_with_shim() -> (Cluster, Shim) {
     (cluster, shim)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn leader_is_elected_when_every_sync_outlasts_the_election_timeout() {
     let (mut cluster, shim) = start_with_shim();
@@ -26,6 +28,7 @@ fn leader_is_elected_when_every_sync_outlasts_the_election_timeout() {
 }
 
 /// A vote takes two syncs, which together exceed the hang timeout.
+#[needs("slow-tests")]
 #[test]
 fn slow_voter_elects_a_leader_and_does_not_count_as_hung() {
     let (mut cluster, shim) = start_with_shim();

@@ -1,11 +1,13 @@
 //! A cluster on the portable platform layer, which macOS builds on.
 
 use raftkv_storage::platform::PORTABLE_VARIABLE;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::Cluster;
 use raftkv_test_support::process::client::Value;
 
 use super::{compact, wait_until_silent};
 
+#[needs("slow-tests")]
 #[test]
 fn portable_cluster_keeps_its_data_through_kills_and_snapshot_transfer() {
     let mut cluster = Cluster::stopped(3, &["--snapshot-log-bytes=262144"]);

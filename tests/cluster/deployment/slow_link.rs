@@ -65,6 +65,7 @@ fn dead_connections_are_replaced_and_the_snapshot_is_resumed() {
     assert_eq!(cluster.nodes[follower].log().matches("receiving snapshot").count(), 1);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn log_catch_up_sends_each_entry_once() {
     let (mut cluster, relays) = start(3, &[]);
@@ -80,6 +81,7 @@ fn log_catch_up_sends_each_entry_once() {
 }
 
 /// The smaller entry is one message, the larger one is sent in parts.
+#[needs("slow-tests")]
 #[test]
 fn entry_that_takes_longer_than_an_election_timeout_commits() {
     let (cluster, relays) = start(2, &[ELECTION]);

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, http, http_get};
 use raftkv_test_support::process::{Cluster, FORWARD, Port, wait_until};
 
@@ -69,6 +70,7 @@ fn ttl_does_not_start_before_its_command_was_sent_to_a_stalled_event_loop() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn hung_disk_refuses_only_the_reads_of_overdue_keys() {
     let mut cluster = Cluster::stopped(1, &[]);

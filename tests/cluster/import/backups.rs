@@ -51,8 +51,8 @@ fn add_long_list(resp: &mut Resp, key: &str) {
     (0..ELEMENTS / 1000).for_each(|_| drop(resp.call(&command).unwrap()));
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn every_type_returns_from_a_backup() {
     let ((old, _), (new, _)) = (start_cluster(1, &[]), start_cluster(1, &[]));
     let (source, node) = (&old.nodes[0], &new.nodes[0]);
@@ -184,8 +184,8 @@ fn import_continues_through_a_failover() {
     assert_says(&import(node, &file, &["--verify"]).unwrap(), &["verified: 3 keys"]);
 }
 
-#[needs("seaweedfs-4.18", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn rdb_file_is_read_with_zstd_and_from_s3() {
     let ((cluster, _), store) = (start_cluster(1, &[]), Seaweed::start());
     let (node, file) = (&cluster.nodes[0], cluster.dir().join("dump.rdb"));
@@ -202,6 +202,7 @@ fn rdb_file_is_read_with_zstd_and_from_s3() {
     assert_eq!(keys(node), "a b");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn compressed_encrypted_and_piped_backups_are_read_and_damaged_ones_write_nothing() {
     let (cluster, _) = start_cluster(1, &[]);

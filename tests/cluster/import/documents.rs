@@ -5,6 +5,7 @@ use std::path::Path;
 
 use raftkv_test_support::keyspace::rdb::{document, file, string};
 use raftkv_test_support::keyspace::split;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::encode;
 use raftkv_test_support::process::{Node, Port};
 
@@ -81,6 +82,7 @@ fn emptied_document_stays_if_the_source_keeps_it() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn large_document_returns_from_a_backup_an_export_and_a_live_node() {
     let ((old, _), (new, _)) = (start_cluster(1, &[]), start_cluster(1, &[]));

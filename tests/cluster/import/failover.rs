@@ -26,7 +26,7 @@ fn write_until(port: &AtomicU16, is_stopped: &AtomicBool) {
     }
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn importer_is_no_replica_for_wait_and_failover() {
     let master = Server::start(SYSTEM, &[]);
@@ -129,7 +129,7 @@ fn start_sentinel(masters: &[(&str, u16)]) -> Server {
     Server::start_in(SYSTEM, dir, free_port(), &["--sentinel"])
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn sentinel_pair_is_followed_through_a_failover_under_load() {
     let master = Server::start(SYSTEM, &[]);

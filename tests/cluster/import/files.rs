@@ -35,8 +35,8 @@ fn rewrite(server: &Server) {
     });
 }
 
-#[needs("redis-7.0", "redis-7.2", "redis-7.4", "redis-8.8", "valkey-9.1", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn every_type_moves_from_each_server_and_back() {
     let (cluster, _) = start_cluster(1, &[]);
     let node = &cluster.nodes[0];

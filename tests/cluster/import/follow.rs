@@ -27,7 +27,7 @@ fn write_until(server: &Server, is_stopped: &AtomicBool) {
     }
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn follow_applies_each_write_once_through_failover_reconnect_and_restart() {
     let server = Server::start(SYSTEM, &["--repl-backlog-size", "100mb"]);
@@ -60,7 +60,7 @@ fn follow_applies_each_write_once_through_failover_reconnect_and_restart() {
     assert_says(&error.unwrap_err(), &["clients have written", "--replace"]);
 }
 
-#[needs("redis-7.0", "redis-7.2", "redis-7.4", "redis-8.8", "valkey-9.1")]
+#[needs("redis-7.0", "redis-7.2", "redis-7.4", "redis-8.8", "valkey-9.1", "slow-tests")]
 #[test]
 fn follow_replays_the_stream_of_each_server() {
     let (cluster, _) = start_cluster(1, &[]);

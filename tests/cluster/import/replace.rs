@@ -109,7 +109,7 @@ fn replace_keeps_the_keys_of_another_source_that_has_most_of_them() {
     assert_says(&output, &["--replace-all-imports"]);
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn unrecognised_source_is_not_verified_until_all_imports_are_replaced() {
     let server = Server::start(SYSTEM, &[]);

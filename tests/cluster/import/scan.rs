@@ -32,7 +32,7 @@ fn renamed_psync_is_followed_even_without_replconf() {
     assert!(!importer.stop().unwrap().contains("SCAN"));
 }
 
-#[needs("redis-7.0", "redis-7.2", "redis-7.4", "redis-8.8", "valkey-9.1")]
+#[needs("redis-7.0", "redis-7.2", "redis-7.4", "redis-8.8", "valkey-9.1", "slow-tests")]
 #[test]
 fn scan_copies_every_type_from_each_server() {
     let (cluster, _) = start_cluster(1, &[]);

@@ -95,7 +95,7 @@ fn assert_copied(masters: &[Server], node: &Node, what: &str) {
     assert_equals_shards(masters.iter().map(Server::resp).collect(), node.resp(), what);
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn three_shards_are_followed_through_a_failover_under_load() {
     let mut masters = start_redis_cluster(1);
@@ -133,7 +133,7 @@ fn three_shards_are_followed_through_a_failover_under_load() {
     assert_copied(&masters, node, "after the failover");
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn moved_slot_and_flushed_shard_are_copied_again() {
     let masters = start_redis_cluster(0);

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{Cluster, Node, cli, program, wait_for, wait_until};
@@ -230,6 +231,7 @@ fn undo_skips_the_keys_that_other_patterns_have_brought_back() {
     assert_eq!(bring_back(&[]), "mail:now mail:later");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn interrupted_undo_continues_after_the_keys_that_are_back() {
     let dir = tempfile::tempdir().unwrap();

@@ -79,7 +79,7 @@ fn start_newer(server: &Server, version: u16) -> String {
     })
 }
 
-#[needs("redis-7.0", "redis-8.8", "valkey-9.1")]
+#[needs("redis-7.0", "redis-8.8", "valkey-9.1", "slow-tests")]
 #[test]
 fn unknown_version_is_copied_with_ordinary_commands() {
     let (cluster, _) = start_cluster(1, &[]);
@@ -241,7 +241,7 @@ fn only_values_with_many_or_large_elements_are_read_alone() {
     assert_eq!(BTreeSet::from_iter(asked.try_iter()), expected.into());
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn redis_cluster_is_copied_with_ordinary_commands() {
     let servers = start_redis_cluster(0);

@@ -1,5 +1,6 @@
 //! What clients are told about the members: CLUSTER, Sentinel, redirects and pub/sub.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{ANSWER_DEADLINE, Http, Resp, Value, http};
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, FORWARD, Node, assert_says, cli, wait_for, wait_until,
@@ -54,6 +55,7 @@ fn assert_delivers(publisher: &Node, subscriber: &mut Resp) {
 }
 
 /// There is a single voter at each check, so the leader cannot change by accident.
+#[needs("slow-tests")]
 #[test]
 fn cluster_commands_sentinel_redirects_and_pubsub_follow_the_members() {
     let mut cluster = Cluster::stopped(1, &[]);
@@ -120,6 +122,7 @@ fn fenced_while_serving(flags: &[&str]) -> (Cluster, Resp) {
     (cluster, client)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn fenced_node_names_no_master_and_sends_its_clients_away() {
     let (cluster, mut idle) = fenced_while_serving(&[]);

@@ -10,6 +10,7 @@ fn has_led(node: &Node) -> bool {
     node.log().contains(r#"role="leader""#)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn read_replica_stays_a_learner_until_it_is_promoted() {
     let mut cluster = Cluster::ready(1, &[DEFAULT_TIMEOUT]);
@@ -42,8 +43,8 @@ fn read_replica_stays_a_learner_until_it_is_promoted() {
     assert_eq!(cluster.nodes[c].read("key"), "written by B and D");
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn every_operation_works_through_a_leader_a_follower_and_a_learner() {
     let mut cluster = Cluster::ready(2, &[]);
     join_all(&mut cluster, 0, [&["--learner"], &["--learner", FORWARD]]);
@@ -82,8 +83,8 @@ fn assert_unavailable(node: &Node) {
     assert_eq!(http_get(node.http, "/readyz").unwrap().0, 503);
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn joiners_wait_for_a_cluster_and_never_found_one() {
     let mut cluster = Cluster::stopped(2, &[DEFAULT_TIMEOUT]);
     // C joins through a node that is down, D through one that has no leader, and E through C.
@@ -103,8 +104,8 @@ fn joiners_wait_for_a_cluster_and_never_found_one() {
     cluster.assert_converged();
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn ids_of_members_are_refused() {
     let mut cluster = Cluster::ready(1, &[]);
     let [b, _] = join_all(&mut cluster, 0, [&[], &["--learner"]]);

@@ -21,6 +21,7 @@ fn large_founder_with_data() -> Cluster {
     cluster
 }
 
+#[needs("slow-tests")]
 #[test]
 fn small_learner_gets_no_data_until_the_data_fits() {
     let mut cluster = large_founder_with_data();

@@ -55,6 +55,7 @@ fn restart_empty(nodes: &mut [Node]) {
     nodes.iter_mut().for_each(Node::start);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn wiped_founders_find_the_nodes_that_their_list_does_not_name() {
     let mut cluster = nodes(5);
@@ -68,6 +69,7 @@ fn wiped_founders_find_the_nodes_that_their_list_does_not_name() {
     assert!(!cluster.nodes.iter().any(Node::leads));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn node_without_a_list_takes_voters_only_after_a_restart_with_one() {
     let mut cluster = nodes(3);
@@ -105,6 +107,7 @@ fn node_without_a_list_takes_voters_only_after_a_restart_with_one() {
     assert_eq!(cluster.nodes[0].read("key"), "kept");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn join_list_founds_a_cluster_without_a_silent_node_only_when_forced() {
     let mut cluster = nodes(3);
@@ -116,6 +119,7 @@ fn join_list_founds_a_cluster_without_a_silent_node_only_when_forced() {
     cluster.put("key", "kept");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn wiped_majority_waits_for_the_node_that_is_down() {
     let mut cluster = Cluster::ready(3, &["--election-timeout-ms=100"]);
@@ -129,8 +133,8 @@ fn wiped_majority_waits_for_the_node_that_is_down() {
     cluster.nodes[0].wait_for_status("recovering", true);
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn one_join_list_founds_a_cluster_only_if_all_its_nodes_are_empty() {
     let mut cluster = nodes(4);
     let urls = join_list(&cluster.nodes[..3]);
@@ -149,6 +153,7 @@ fn one_join_list_founds_a_cluster_only_if_all_its_nodes_are_empty() {
     assert_members(&cluster, "ABCD", "");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn every_node_of_a_join_list_says_that_the_archive_holds_data() {
     let mut cluster = nodes(2);
@@ -161,6 +166,7 @@ fn every_node_of_a_join_list_says_that_the_archive_holds_data() {
     cluster.nodes.iter().for_each(|node| node.wait_for_log("--archive-restore"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn wiped_sole_founder_with_its_own_address_in_join_recovers() {
     let mut cluster = nodes(3);
@@ -196,6 +202,7 @@ fn later_node_logs_in_as_a_user_of_the_acl_file() {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn set_members_outlasts_a_member_that_seems_to_be_down() {
     let cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
@@ -212,6 +219,7 @@ fn set_members_outlasts_a_member_that_seems_to_be_down() {
     wait_until("the removal", || kept.cluster_status().is_some_and(|it| it.members.len() == 2));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn set_members_keeps_the_old_voters_until_the_new_ones_vote() {
     let mut cluster = nodes(5);
@@ -229,6 +237,7 @@ fn set_members_keeps_the_old_voters_until_the_new_ones_vote() {
     assert_says(&set_members(&cluster.nodes[0], "--timeout=1m").unwrap(), "removed A, B");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn set_members_names_a_dead_voter_that_stays_and_needs_a_leader() {
     let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
@@ -297,8 +306,8 @@ fn scale(cluster: &mut Cluster, replicas: usize) {
     assert_members(cluster, &"ABCDE"[..replicas], "");
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn replicas_go_up_down_and_up_with_retained_and_deleted_volumes() {
     let mut cluster = nodes(5);
     let peers = peer_list(&cluster.nodes[..3]);
@@ -322,6 +331,7 @@ fn replicas_go_up_down_and_up_with_retained_and_deleted_volumes() {
     assert_members(&cluster, "ABCDE", "");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn leader_without_a_list_of_its_own_respects_that_of_another_voter() {
     let mut cluster = nodes(3);

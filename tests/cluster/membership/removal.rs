@@ -1,10 +1,12 @@
 //! Removing nodes: the quorum guard, the leader, and removed nodes that return.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, FORWARD};
 
 use super::history::Clients;
 use super::{assert_members, assert_refused, remove, start_and_exit};
 
+#[needs("slow-tests")]
 #[test]
 fn cluster_with_a_dead_node_keeps_its_quorum_and_shrinks_to_one() {
     let mut cluster = Cluster::ready(3, &[]);
@@ -31,6 +33,7 @@ fn cluster_with_a_dead_node_keeps_its_quorum_and_shrinks_to_one() {
     assert_members(&cluster, "B", "");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn forwarding_clients_see_no_error_when_the_leader_is_removed() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);
@@ -44,6 +47,7 @@ fn forwarding_clients_see_no_error_when_the_leader_is_removed() {
     cluster.assert_converged();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn removed_nodes_exit_after_a_restart_and_cause_no_election() {
     let mut cluster = Cluster::ready(4, &[]);

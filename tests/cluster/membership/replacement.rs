@@ -6,8 +6,8 @@ use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD};
 use super::history::Clients;
 use super::{assert_members, join_all, remove};
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn history_is_linearizable_from_1_to_3_to_5_to_3_nodes() {
     let mut cluster = Cluster::ready(1, &["--snapshot-log-bytes=65536", DEFAULT_TIMEOUT]);
     let clients = Clients::start(&cluster.nodes);
@@ -36,6 +36,7 @@ fn history_is_linearizable_from_1_to_3_to_5_to_3_nodes() {
     cluster.assert_converged();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn founder_with_original_flags_follows_a_leader_it_never_heard_of() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
@@ -66,6 +67,7 @@ fn founder_with_original_flags_follows_a_leader_it_never_heard_of() {
     cluster.put("key", "written by C and E");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn spare_replaces_a_dead_voter() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);

@@ -16,6 +16,7 @@ fn join_as(cluster: &mut Cluster, id: &str) -> usize {
     at
 }
 
+#[needs("slow-tests")]
 #[test]
 fn removed_id_joins_again_and_leads_and_survives_restart_and_disk_loss() {
     let mut cluster = Cluster::ready(2, &[DEFAULT_TIMEOUT]);
@@ -38,6 +39,7 @@ fn removed_id_joins_again_and_leads_and_survives_restart_and_disk_loss() {
     cluster.put("key", "written by A and C");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn old_directory_at_the_new_members_address_gives_no_quorum() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
@@ -76,6 +78,7 @@ fn old_process_with_join_exits_beside_its_successor() {
     assert!(row.voter && row.addresses.http == cluster.nodes[new].endpoint(), "{row:?}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn member_that_missed_the_return_elects_the_new_node() {
     let mut cluster = Cluster::ready(4, &[DEFAULT_TIMEOUT]);

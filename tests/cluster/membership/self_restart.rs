@@ -43,6 +43,7 @@ fn self_restart_keeps_the_version_and_the_name_after_the_program_is_replaced() {
     assert_eq!(name.unwrap(), "installed\n");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn self_restart_keeps_the_settings_after_the_configuration_file_is_edited() {
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -53,6 +54,7 @@ fn self_restart_keeps_the_settings_after_the_configuration_file_is_edited() {
     wait_until("the site", || cluster.nodes[1].wait_until_joined().site.is_some());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn self_restart_outlasts_sighup() {
     let cluster = two_voters(|_| {});
@@ -89,6 +91,7 @@ fn stop_signal_during_a_self_restart_ends_the_node_cleanly() {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn service_manager_is_told_of_a_stop_but_not_of_a_self_restart() {
     let dir = tempfile::tempdir().unwrap();

@@ -30,6 +30,7 @@ fn join_slowly(cluster: &mut Cluster) -> (usize, Relay) {
     (at, relay)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn leader_keeps_the_log_that_follows_a_slow_snapshot() {
     let mut cluster = Cluster::ready(1, &[ELECTION, "--snapshot-log-bytes=262144"]);
@@ -48,8 +49,8 @@ fn leader_keeps_the_log_that_follows_a_slow_snapshot() {
     crate::metrics::await_samples(&cluster.nodes[at], "snapshots_total{kind=installed}=1");
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn joiner_survives_a_second_snapshot_and_crashes_while_it_catches_up() {
     let mut cluster = Cluster::ready(2, &[ELECTION]);
     // The first transfer must outlast the steps below, so it takes longer than any timeout.

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{Cluster, Node, Port, assert_says, wait_until};
@@ -26,6 +27,7 @@ fn speak(node: &Node, header: &str, secret: u8) -> (TcpStream, String) {
     (stream, reply)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn connection_outlives_its_password_but_not_its_user() {
     let mut cluster = Cluster::ready(3, &[]);

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{
@@ -90,6 +91,7 @@ impl Load {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn binary_is_replaced_ten_times_under_load_and_every_count_is_exact() {
     let cluster = Cluster::ready(3, &[]);

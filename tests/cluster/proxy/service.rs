@@ -91,6 +91,7 @@ fn new_client_is_closed_without_an_error_reply_once_the_outage_has_lasted() {
     check(&mut proxy.resp(), "PING -> PONG");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn status_lists_each_proxy_while_it_runs() {
     let cluster = Cluster::ready(3, &[]);
@@ -133,7 +134,7 @@ fn forward_from_second_address(target: SocketAddr) {
 }
 
 /// The proxy gets its own hosts file, and no other source of names.
-#[needs("mount-namespaces")]
+#[needs("mount-namespaces", "slow-tests")]
 #[test]
 fn name_that_is_lost_or_wrong_does_no_harm_and_one_that_has_moved_is_followed() {
     const ENTER: &str = r#"cd "$0" && echo 'hosts: files' > nsswitch.conf &&

@@ -95,6 +95,7 @@ fn versions(cluster: &Cluster) -> [u64; 3] {
     versions
 }
 
+#[needs("slow-tests")]
 #[test]
 fn data_is_equal_after_restores_from_1_to_3_to_2_to_1_shards() {
     let mut old = Cluster::ready(1, &[]);
@@ -207,8 +208,8 @@ fn incomplete_mixed_or_corrupt_set_is_refused_before_any_write() {
     }
 }
 
-#[needs("seaweedfs-4.18", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn encrypted_set_in_s3_is_replaced_restored_and_imported() {
     let (store, url) = (Seaweed::start(), &format!("s3://{BUCKET}/set"));
     let (old, new) = (Sharded::ready(2, 1, &[]).all, Cluster::stopped(3, &[]));
@@ -239,8 +240,8 @@ fn set_archived(cluster: &Cluster, archive: &str, value: &str) {
     }
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn archive_restores_one_shard_or_all_and_never_an_older_layout() {
     let mut old = Sharded::stopped(2, 1, &[]);
     let archive = &path(&old.all, "archive");
@@ -312,6 +313,7 @@ fn newest_scheduled_backup_of_each_shard_is_restored() {
     assert_refused(dir, 2, &[], "holds sets too");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn trial_restore_neither_replaces_a_shard_nor_enters_its_archive() {
     let mut live = Sharded::stopped(2, 1, &[DEFAULT_TIMEOUT]);

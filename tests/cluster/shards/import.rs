@@ -155,8 +155,8 @@ fn standalone_server_is_followed_after_a_step_that_one_shard_refused() {
     assert_copied(&source, &sharded);
 }
 
-#[needs("redis-7.0", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn redis_cluster_is_followed_into_two_shards_through_a_restart_and_a_failover() {
     let (masters, mut sharded) = (start_redis_cluster(0), Sharded::ready(2, 3, &[]));
     let mut clients: Vec<Resp> = masters.iter().map(Server::resp).collect();

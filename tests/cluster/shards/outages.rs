@@ -57,6 +57,7 @@ fn cut_off_leader_redirects_to_the_successor_that_another_shard_knows() {
 }
 
 /// Polled one after another, the silent addresses would take longer than a test may wait.
+#[needs("slow-tests")]
 #[test]
 fn silent_addresses_in_the_flags_do_not_delay_the_map() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);

@@ -2,6 +2,7 @@
 
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use raftkv_storage::reshard::Group;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{DEFAULT_TIMEOUT, Node, wait_until};
 
@@ -15,6 +16,7 @@ fn offers(node: &Node, replica: &Node) -> [bool; 3] {
     ]
 }
 
+#[needs("slow-tests")]
 #[test]
 fn new_restarted_or_wiped_replica_is_not_offered_while_it_is_loading() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);

@@ -90,6 +90,7 @@ fn data_is_never_served_with_other_slots() {
     assert_says(&refusal(sharded.all.nodes[0].command()), "belongs to an unsharded cluster");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
@@ -415,6 +416,7 @@ fn rehearsed_replacement_at_a_live_address_displaces_no_owner() {
     wait_until("a write", || b.say(&format!("SET {key} 1")) == "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restarted_and_new_nodes_know_a_shard_that_is_down() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);

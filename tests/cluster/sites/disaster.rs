@@ -21,8 +21,8 @@ fn propose(node: &Node, candidate: &str) -> String {
     String::from_utf8(answer.unwrap().1).unwrap()
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn site_is_promoted_from_its_longest_log_and_the_old_one_rejoins() {
     let mut cluster = two_sites(&[]);
     assert_says(&propose(&cluster.nodes[3], "D"), "switch-site");
@@ -86,8 +86,8 @@ fn site_is_promoted_from_its_longest_log_and_the_old_one_rejoins() {
     assert_eq!(cluster.nodes[1].read("new"), "write");
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn promoted_node_serves_only_with_a_majority_of_its_site() {
     let mut cluster = Cluster::ready(1, &["--site=east", DEFAULT_TIMEOUT]);
     for site in ["--site=west", "--site=west", "--site=north"] {
@@ -133,8 +133,8 @@ fn promoted_node_serves_only_with_a_majority_of_its_site() {
     east.wait_for_alarm("superseded", true);
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn abandoned_promotion_gives_way_to_the_cluster_that_serves() {
     let mut cluster = two_sites(&[]);
     let abandon = |cluster: &mut Cluster| {
@@ -162,6 +162,7 @@ fn abandoned_promotion_gives_way_to_the_cluster_that_serves() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn tentative_promotion_polls_the_old_site_and_gives_way() {
     let mut cluster = two_sites(&[]);

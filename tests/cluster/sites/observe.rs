@@ -1,5 +1,6 @@
 //! The standby's lag, and its visibility to clients.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, Node, assert_says, wait_until};
 
@@ -38,6 +39,7 @@ fn assert_standby(main: &Node, standby: &Node, sentinels: [u16; 2], site: &str) 
     assert!(cells[10] == site && cells[11].parse::<f64>().is_ok(), "{table}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn standby_is_shown_to_operators_and_only_to_its_own_clients() {
     let mut cluster = Cluster::stopped(1, &[]);

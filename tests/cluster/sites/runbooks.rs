@@ -1,14 +1,12 @@
 //! Runs the shell blocks of `docs/operate/standby-site.md` in order, and checks each outcome.
 
-use raftkv_test_support::needs;
-
 use crate::runbooks::Shell;
 
 const PAGE: &str = include_str!("../../../docs/operate/standby-site.md");
 const EAST_VOTES: &str = "A1 B2 C3 D4* E5* F6*";
 
-#[needs("curl", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn runbooks_work_as_written() {
     let mut shell = Shell::start(PAGE);
     let original = shell.run("Add a standby").assert_members(EAST_VOTES);

@@ -73,6 +73,7 @@ fn assert_serves(sharded: &Sharded, first: usize) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn standby_is_hidden_and_takes_over_after_an_incomplete_switch() {
     let mut sharded = deployment();

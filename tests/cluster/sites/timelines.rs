@@ -31,8 +31,8 @@ fn cluster_of(node: &Node) -> String {
     wait_for("a cluster id", || node.cluster_status()?.cluster)
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn drill_is_given_up_and_its_forgotten_node_stops_nobody() {
     let mut cluster = deployment(&["west", "west", "north"]);
     let [east, first, forgotten, north] = &mut cluster.nodes[..] else { unreachable!() };
@@ -71,8 +71,8 @@ fn drill_is_given_up_and_its_forgotten_node_stops_nobody() {
     }
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn versions_rise_through_promotions_that_are_given_up() {
     let mut cluster = deployment(&["west"]);
     let [east, west] = &mut cluster.nodes[..] else { unreachable!() };
@@ -92,8 +92,8 @@ fn versions_rise_through_promotions_that_are_given_up() {
     assert!(versions.is_sorted_by(|old, new| old < new), "{versions:?}");
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn rebuilt_site_founds_no_cluster_or_stops_when_it_is_found() {
     for is_heard_first in [true, false] {
         let mut cluster = deployment(&["west"]);
@@ -116,8 +116,8 @@ fn rebuilt_site_founds_no_cluster_or_stops_when_it_is_found() {
     }
 }
 
-#[needs("slow-tests")]
 #[test]
+#[ignore = "long"]
 fn empty_voter_returns_to_its_promoted_site_although_join_names_another_cluster() {
     let mut cluster = deployment(&["west", "west", "west"]);
     let unrelated = Cluster::ready(1, &["--site=east"]);
@@ -139,6 +139,7 @@ fn empty_voter_returns_to_its_promoted_site_although_join_names_another_cluster(
     assert_eq!(voter.read("key"), "first");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn later_of_two_promotions_wins() {
     let mut cluster = deployment(&["west", "north"]);
@@ -175,6 +176,7 @@ fn dry_run_of_a_restore_names_the_serving_cluster_and_creates_nothing() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn recovery_names_a_longer_log_and_the_silent_members() {
     let mut cluster = deployment(&["west", "north"]);

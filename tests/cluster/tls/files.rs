@@ -43,7 +43,7 @@ fn certs_adds_nodes_and_replaces_only_with_renew() {
     assert_says(&pki.certs("F=f").unwrap_err(), "ca.key");
 }
 
-#[needs("openssl")]
+#[needs("openssl", "slow-tests")]
 #[test]
 fn key_formats_chains_and_crlf_load() {
     let pki = Pki::new("A");

@@ -83,7 +83,7 @@ async fn call(port: u16, tls: Option<Arc<ClientConfig>>, path: &str) -> Option<S
     Some(status.map_or("", |status| status.to_str().unwrap()).to_owned())
 }
 
-#[needs("openssl")]
+#[needs("openssl", "slow-tests")]
 #[tokio::test]
 async fn every_rpc_refuses_strangers_clients_and_other_nodes_names() {
     let (pki, foreign) = (Pki::new("A B=C --client C"), Pki::new("C"));
@@ -127,7 +127,7 @@ async fn every_rpc_refuses_strangers_clients_and_other_nodes_names() {
     cluster.nodes[0].wait_for_log("does not name node C, but B");
 }
 
-#[needs("openssl")]
+#[needs("openssl", "slow-tests")]
 #[test]
 fn node_with_an_openssl_certificate_joins_by_snapshot_and_forwards() {
     let pki = Pki::new("--client app");
@@ -150,7 +150,7 @@ fn node_with_an_openssl_certificate_joins_by_snapshot_and_forwards() {
     assert_eq!(status.matches("https://").count(), 2, "{status}");
 }
 
-#[needs("openssl")]
+#[needs("openssl", "slow-tests")]
 #[test]
 fn unlisted_node_with_an_openssl_certificate_and_a_password_joins_through_its_peer_list() {
     let pki = Pki::new("--client app");
@@ -170,8 +170,8 @@ fn unlisted_node_with_an_openssl_certificate_and_a_password_joins_through_its_pe
     wait_for("B to vote", || pki.cli(&cluster.nodes[0], &transfer).ok());
 }
 
-#[needs("openssl", "slow-tests")]
 #[test]
+#[ignore = "long"]
 fn promoted_site_without_node_uris_logs_in_to_fence_a_rebuilt_site() {
     let pki = Pki::new("--client app");
     let run = |node: &Node, words: &str| {

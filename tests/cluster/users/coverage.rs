@@ -2,6 +2,7 @@
 
 use raftkv_frontends::http;
 use raftkv_storage::keyspace::command::{self, Spec};
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::{Cluster, Node};
 
@@ -23,6 +24,7 @@ pub(super) fn calls() -> impl Iterator<Item = (&'static Spec, String)> {
     })
 }
 
+#[needs("slow-tests")]
 #[test]
 fn every_command_and_route_refuses_a_caller_without_the_right() {
     let mut cluster = Cluster::stopped(1, &[REQUIREPASS]);

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, FORWARD, Node, run_to_end, wait_for, wait_until,
 };
@@ -63,6 +64,7 @@ fn a_changed_password_outlives_restarts_with_the_old_flag() {
     assert_nowhere("s3same", cluster.dir());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn acl_file_is_loaded_saved_and_part_of_a_backup() {
     let dir = tempfile::tempdir().unwrap();

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, encode};
 use raftkv_test_support::process::{Cluster, FORWARD, Port, TIMEOUT, wait_for};
 
@@ -89,6 +90,7 @@ fn wrong_token_is_refused_although_default_needs_no_password() {
     assert_eq!(["Bearer wrong", "Bearer x:wrong", "Bearer root:wrong"].map(status), [401; 3]);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn clients_without_a_login_are_limited_in_size_time_and_attempts() {
     let mut cluster = Cluster::stopped(1, &[REQUIREPASS]);

@@ -1,5 +1,6 @@
 //! Without TLS, only a node that knows the password, or has been a member, is admitted as a peer.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, FORWARD, Node, run_to_end, wait_until};
 
 use super::{PASSWORD, REQUIREPASS, converse, leader, log_in};
@@ -34,6 +35,7 @@ fn empty_node_without_the_password_gets_no_data_and_sets_no_password() {
     wait_until("the data", || stores(node, "second-number"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn member_that_was_down_for_the_first_password_catches_up_without_a_flag() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);

@@ -1,10 +1,12 @@
 //! A change on one node reaches the open connections of the others.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, FORWARD, wait_until};
 
 use super::{basic, converse, log_in, request};
 
+#[needs("slow-tests")]
 #[test]
 fn an_acknowledged_change_is_in_force_on_every_node() {
     let cluster = Cluster::ready(3, &[FORWARD]);

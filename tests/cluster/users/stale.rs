@@ -143,6 +143,7 @@ fn node_that_missed_the_first_password_needs_its_token_for_more_than_diagnosis()
     assert!(back_up(&["--token-file", other.to_str().unwrap()]).unwrap_err().contains("is wrong"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn open_connections_get_nothing_from_a_node_without_a_quorum() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);

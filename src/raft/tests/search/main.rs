@@ -110,6 +110,7 @@ fn manual_states_the_bounds() {
     assert!(std::fs::read_to_string(manual).unwrap().contains(&rows), "{manual} needs:\n{rows}");
 }
 
+#[raftkv_test_macros::needs("slow-tests")]
 #[test]
 fn no_violation_within_small_bounds() {
     run_all(0);

@@ -25,11 +25,16 @@ mod world;
 
 use std::fmt::Debug;
 
+use raftkv_storage::platform::allocator::Allocator;
 use raftkv_test_raft::explore::{Model, explore};
 use raftkv_test_support::needs;
 
 use operator::Sites;
 use world::World;
+
+/// With the system allocator, the search spends a fifth of its time on allocation.
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
 
 /// The number of nodes in each site, the main site first, and the small and the large bound.
 const LAYOUTS: [(&[usize], [u8; 2]); 5] = [

@@ -269,6 +269,7 @@ fn simulate(step: usize) {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
+#[raftkv_test_support::needs("slow-tests")]
 #[test]
 fn one_cluster_serves_for_a_sample_of_directories_and_orders() {
     simulate(41);

@@ -15,7 +15,7 @@ use super::scratch;
 
 /// Returns the number of threads that may run clusters at once.
 fn threads_max() -> usize {
-    if scratch::is_in_memory() { 6 } else { 4 }
+    if scratch::is_in_memory() { 10 } else { 4 }
 }
 
 /// Granted and waiting requests, oldest first.
