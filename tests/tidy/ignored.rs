@@ -43,7 +43,7 @@ fn commands_for_ignored_tests_are_in_the_gate_or_the_full_tier() {
     let table = std::fs::read_to_string(root().join(".ci/jobs")).unwrap();
     let has_tier = |job: &&str| {
         let tiers = job.split_whitespace().nth(1).unwrap_or_default();
-        !job.starts_with('#') && tiers.contains(['g', 'f'])
+        !job.starts_with(['#', ' ']) && tiers.contains(['g', 'f'])
     };
     let jobs = Vec::from_iter(table.lines().filter(has_tier));
     let commands = COMMANDS.iter().flat_map(|(_, commands)| *commands);

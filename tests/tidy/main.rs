@@ -6,6 +6,7 @@ mod conventions;
 mod features;
 mod ignored;
 mod imports;
+mod jobs;
 mod layers;
 mod links;
 mod page_lengths;

@@ -121,8 +121,8 @@ fn elections() {
 }
 
 #[test]
-#[ignore = "builds a learner's code; the gate runs it"]
-fn gate_votes() {
+#[ignore = "builds a learner's code; the full tier runs it"]
+fn short_votes() {
     check_exercise("3", "01 02 03 04");
 }
 
@@ -151,8 +151,8 @@ fn snapshots() {
 }
 
 #[test]
-#[ignore = "builds a learner's code; the gate runs it"]
-fn gate_code_that_panics_hangs_or_prints_gets_a_clear_message() {
+#[ignore = "builds a learner's code; the full tier runs it"]
+fn short_code_that_panics_hangs_or_prints_gets_a_clear_message() {
     let lab = Lab::started("3");
     lab.edit(ELECTION, "todo!()", "no_such_function()");
     let output = lab.expect(2, &["check"]);

@@ -1,8 +1,8 @@
 //! Tests of `cargo lab`. Those that build a learner's code are ignored, and run as jobs of CI:
 //!
 //! ```text
-//! .ci/run gate lab         one exercise, faulty programs, and the page in a browser
-//! .ci/run full whole-lab   every exercise, and `cargo lab run`
+//! .ci/run lab         one exercise, faulty programs, and the page in a browser
+//! .ci/run whole-lab   every exercise, and `cargo lab run`
 //! ```
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
