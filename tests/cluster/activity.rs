@@ -4,6 +4,7 @@ use std::thread;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Resp};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
@@ -96,6 +97,7 @@ fn keys_of_every_kind_of_request_are_reads_or_writes() {
     assert_eq!(row(read, "key", &long[..256])["is_truncated"], true);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn busy_clients_are_counted_once_on_their_own_node_after_a_change_of_leader() {
     let cluster = Cluster::ready(3, &[FORWARD]);
@@ -137,6 +139,7 @@ fn busy_clients_are_counted_once_on_their_own_node_after_a_change_of_leader() {
     assert_eq!(row(&activity["slow_log"], "name", "direct")["node"], *old.id);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn silent_nodes_are_named_and_data_is_hidden_without_a_quorum() {
     let mut cluster = Cluster::ready(3, &[]);
@@ -213,6 +216,7 @@ fn user_sees_only_what_its_permissions_reveal() {
     assert!(!watch_as("agent", "/commands/0").to_string().contains("app:"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn bad_parameters_and_a_ninth_viewer_are_refused() {
     let cluster = Cluster::ready(1, &[]);
@@ -230,6 +234,7 @@ fn bad_parameters_and_a_ninth_viewer_are_refused() {
     assert_eq!(request(node, &[], "GET", "/cluster/activity?window_ms=100", "").0, 200);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn hotkeys_covers_all_nodes_and_refuses_what_it_cannot_measure() {
     let cluster = Cluster::ready(3, &[FORWARD]);

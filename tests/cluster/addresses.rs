@@ -50,6 +50,7 @@ fn assert_exits_with(node: &mut Node, reason: &str) {
     assert!(node.log_of_this_run().contains(reason));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn founders_move_one_at_a_time_or_all_at_once() {
     let mut cluster = Cluster::start(3, &[DEFAULT_TIMEOUT]);
@@ -83,6 +84,7 @@ fn lone_node_moves_and_a_moved_learner_stays_a_learner() {
     assert_eq!(cluster.nodes[learner].read("key"), "kept");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn two_voters_find_each_other_without_a_leader() {
     let mut cluster = grown(&[&[]]);
@@ -195,6 +197,7 @@ fn repair_without_any_peer_changes_nothing_and_a_second_cluster_is_logged() {
     founder.wait_for_log("founded a second cluster");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn empty_nodes_that_name_a_member_join_its_cluster() {
     let mut cluster = grown(&[&["--learner"]]);
@@ -274,7 +277,7 @@ fn wiped_member_whose_join_node_is_gone_is_told_where_to_join() {
     cluster.nodes[wiped].wait_for_log(&format!("restart it with --join {endpoint}"));
 }
 
-#[needs("mount-namespaces")]
+#[needs("mount-namespaces", "slow-tests")]
 #[test]
 fn all_nodes_move_at_once_behind_the_same_host_names() {
     // Each node gets a mount namespace with its own /etc/hosts.

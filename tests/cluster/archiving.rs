@@ -150,6 +150,7 @@ fn resharding_waits_until_the_archive_and_the_standby_know_of_it() {
     assert_says(&old.nodes[0].say("GET lock"), "MOVED");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn leader_reports_an_archive_that_only_another_member_has() {
     let (store, mut cluster) = (Store::new(), Cluster::ready(1, &[]));
@@ -218,6 +219,7 @@ fn stopping_node_uploads_its_last_writes() {
     assert_eq!(store.restored().run("GET last").text(), Some("write"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn follower_uploads_if_the_leader_has_no_archive() {
     let store = Store::new();

@@ -2,6 +2,7 @@
 
 use std::net::TcpStream;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value, http};
 use raftkv_test_support::process::{
     Cluster, FORWARD, Node, ONE_LEADER, Port, assert_says, wait_for,
@@ -91,6 +92,7 @@ fn flush_is_logged_with_the_clients_address_behind_a_follower_and_a_proxy() {
     assert_eq!(clients, expected);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn flushes_in_a_loop_are_merged_and_a_replay_is_silent() {
     const FLUSHES: u64 = 300;

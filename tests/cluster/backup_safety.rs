@@ -81,7 +81,7 @@ fn backups_leave_the_space_of_the_log_and_keep_the_newest_intact_one() {
     node.wait_for_alarm("backup_failed", false);
 }
 
-#[needs("mount-namespaces")]
+#[needs("mount-namespaces", "slow-tests")]
 #[test]
 fn backups_of_a_replaced_cluster_make_room_for_those_of_the_restored_one() {
     let disk = SmallDisk::new(190 * MIB);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Value, http_get};
 use raftkv_test_support::process::events::EventStream;
 use raftkv_test_support::process::{
@@ -37,6 +38,7 @@ fn count(cluster: &Cluster, prefix: &str) -> usize {
     keys.len()
 }
 
+#[needs("slow-tests")]
 #[test]
 fn keys_read_only_on_followers_outlive_newer_unread_keys() {
     let mut cluster = Cluster::start(3, &[PREFIX]);

@@ -59,6 +59,7 @@ fn limits_survive_restarts_and_reach_new_members_until_they_are_reset() {
     assert_says(&cluster.call(ENDLESS).to_string(), "time limit of 200 ms");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn limit_that_the_leader_cannot_log_is_not_acknowledged_and_reaches_the_others_later() {
     let mut cluster = Cluster::ready(3, &["--script-time-limit-ms=3600000"]);

@@ -36,6 +36,7 @@ fn assert_only_stayer_ran(node: &Node, mut stayer: Resp) {
     assert_eq!(node.resp().say("INCRBY gone 0"), "0");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn resumed_node_drops_the_requests_of_clients_that_have_left() {
     for (size, flags) in [(3, &[FORWARD][..]), (1, &[])] {
@@ -64,6 +65,7 @@ fn resumed_node_drops_the_requests_of_clients_that_have_left() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn write_that_waits_for_a_leader_is_dropped_when_its_client_leaves() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);
@@ -136,6 +138,7 @@ fn former_leader_in_redirect_mode_holds_the_scripts_of_sentinel_clients() {
 }
 
 /// As go-redis does, the client closes its connection on the announcement, and repeats its write.
+#[needs("slow-tests")]
 #[test]
 fn hand_over_does_not_repeat_the_write_of_a_sentinel_client() {
     let mut cluster = Cluster::stopped(3, &[FORWARD]);

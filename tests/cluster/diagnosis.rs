@@ -55,6 +55,7 @@ fn change_leader(cluster: &Cluster) {
     leader.admin("transfer-leader", &follower.id);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn slow_log_is_merged_by_time_with_the_same_ids_on_every_node() {
     let cluster = Cluster::ready(3, &[FORWARD]);
@@ -81,6 +82,7 @@ fn slow_log_is_merged_by_time_with_the_same_ids_on_every_node() {
     cluster.nodes.iter().for_each(|node| assert_eq!(node.say("SLOWLOG LEN"), "0"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn slow_log_ids_rise_although_one_clock_is_behind() {
     let mut cluster = Cluster::stopped(3, &[FORWARD]);

@@ -108,6 +108,7 @@ fn directories_that_were_all_moved_start_with_the_longest_log() {
     cluster.leader();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn forced_copy_votes_without_the_voter_that_is_down() {
     let mut cluster = with_old_copy();

@@ -61,6 +61,7 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, impl ToString>, expected: 
     assert!(error.contains(expected), "{error}");
 }
 
+#[needs("slow-tests")]
 #[tokio::test]
 async fn directory_starts_again_after_stop_and_after_drop() {
     let dir = tempdir().unwrap();

@@ -114,6 +114,7 @@ fn a_damaged_download_leaves_the_old_file() {
 }
 
 /// Each transaction renames all keys to the next generation.
+#[needs("slow-tests")]
 #[test]
 fn an_export_from_a_follower_has_whole_transactions_and_every_earlier_one() {
     const KEYS: usize = 50;

@@ -404,6 +404,7 @@ fn half_a_request_does_not_hold_up_a_clean_stop() {
     assert!(!log.contains("cut off") && !log.contains("cutting off"), "{log}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_cluster_without_a_majority_says_so_and_recovers() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);

@@ -90,6 +90,7 @@ fn errors_in_arguments_and_variables_never_show_a_secret() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn invalid_configuration_ends_a_start_and_a_check_with_status_2() {
     let dir = tempfile::tempdir().unwrap();

@@ -59,6 +59,7 @@ fn keys_in(backup: &Path) -> Value {
     serde_json::from_str::<Value>(&report).unwrap()["keys"].clone()
 }
 
+#[needs("slow-tests")]
 #[test]
 fn keys_are_stored_with_the_writes_just_before_the_flush_and_only_once() {
     let dir = tempfile::tempdir().unwrap();
@@ -103,6 +104,7 @@ fn keys_are_stored_with_the_writes_just_before_the_flush_and_only_once() {
     assert_eq!((summary(&list), &list["latest"]), (expected, &json!([])));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn flushes_in_a_loop_write_few_files_and_displace_no_mistake_or_scheduled_backup() {
     let dir = tempfile::tempdir().unwrap();
@@ -147,7 +149,7 @@ fn start_on(disk: &SmallDisk) -> (Cluster, PathBuf) {
     (cluster, wait_for("a backup", || backups(&dir).pop()))
 }
 
-#[needs("mount-namespaces")]
+#[needs("mount-namespaces", "slow-tests")]
 #[test]
 fn on_a_full_disk_only_an_unusual_flush_displaces_scheduled_backups() {
     let disk = SmallDisk::new(175 * MIB);
@@ -208,6 +210,7 @@ fn unusually_large_flush_is_named_so() {
     );
 }
 
+#[needs("slow-tests")]
 #[test]
 fn import_is_followed_by_a_backup_that_the_next_import_replaces() {
     let dir = tempfile::tempdir().unwrap();

@@ -278,6 +278,7 @@ fn unread_replies_neither_exhaust_a_follower_nor_delay_its_other_clients() {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn pipeline_keeps_its_order_around_reads_of_a_large_value() {
     let cluster = start(&[]);

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Http;
 use raftkv_test_support::process::{Cluster, FORWARD, Node, Port, TIMEOUT, wait_for};
 use serde_json::{Value, json};
@@ -21,6 +22,7 @@ fn result(node: &Node, command: &Value) -> Value {
     body["result"].clone()
 }
 
+#[needs("slow-tests")]
 #[test]
 fn commands_run_in_both_routing_modes_and_once_across_a_failover() {
     let mut cluster = Cluster::stopped(3, &[]);

@@ -122,6 +122,7 @@ fn names_in(dir: &Path) -> Vec<String> {
     names
 }
 
+#[needs("slow-tests")]
 #[test]
 fn archive_is_written_by_a_new_cluster_and_inherited_by_an_added_node() {
     let mut site = Site::new();
@@ -289,6 +290,7 @@ fn admin_file_finds_its_secrets_after_a_move() {
     assert_eq!(site.read("safe/admin.toml"), current);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn renewal_and_a_new_password_reach_every_copy() {
     let site = Site::new();

@@ -1,5 +1,6 @@
 //! The memory limit on real processes: flags, CONFIG, both protocols, and nodes under an rlimit.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value, encode, http};
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, Permit, wait_for, wait_until};
 
@@ -50,6 +51,7 @@ fn node_under_an_rlimit_survives_filling_a_snapshot_and_a_restart() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn configured_limit_refuses_writes_after_failover_and_restart() {
     let mut cluster = Cluster::start(3, &[]);
@@ -82,6 +84,7 @@ fn configured_limit_refuses_writes_after_failover_and_restart() {
     assert_eq!(maxmemory(&cluster.nodes[leader(&cluster)]), default);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn smallest_flag_holds_while_its_node_is_down() {
     let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);

@@ -111,6 +111,7 @@ fn reset_clock_command_survives_a_restart() {
     assert_eq!(answer.unwrap().0, 403);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn preferred_node_leads_again_after_a_restart() {
     let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);

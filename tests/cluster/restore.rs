@@ -365,6 +365,7 @@ fn archive_restores_the_replacement_unless_its_parent_has_written_later() {
     restore_from_archive_of_parent_and_replacement(true);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn archive_asks_for_the_cluster_if_the_parent_has_archived_only_after_its_replacement() {
     restore_from_archive_of_parent_and_replacement(false);

@@ -2,6 +2,7 @@
 
 use std::net::{Shutdown, TcpStream};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{ANSWER_DEADLINE, Resp, Value};
 use raftkv_test_support::process::{Cluster, FORWARD, Port, assert_says, wait_until};
 
@@ -13,6 +14,7 @@ fn count(reply: &Value) -> i64 {
     count
 }
 
+#[needs("slow-tests")]
 #[test]
 fn index_is_built_on_every_node_and_survives_a_failover_and_a_restart() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);

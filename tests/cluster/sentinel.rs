@@ -49,6 +49,7 @@ fn sentinels_know_each_other_and_announce_the_next_leader() {
     assert_eq!(master_port(sentinel), Some(new));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn deposed_leader_disconnects_its_clients_and_then_serves_reads() {
     let (cluster, ports) = start(&[]);
@@ -110,6 +111,7 @@ fn failover_command_moves_the_master_to_a_voter() {
     assert_eq!(master_port(sentinel), Some(cluster.nodes[other].resp));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn only_followers_that_act_as_replicas_are_listed() {
     let mut cluster = Cluster::stopped(1, &[]);

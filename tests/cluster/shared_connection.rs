@@ -3,10 +3,12 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::relay::Relay;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, End, FORWARD, Port};
 use raftkv_test_support::random::Random;
 
+#[needs("slow-tests")]
 #[test]
 fn forwarded_requests_keep_their_order_through_a_failover() {
     const REQUESTS: usize = 1500;

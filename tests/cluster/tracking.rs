@@ -27,6 +27,7 @@ fn assert_told(client: &mut Resp, keys: &[&str]) {
     assert_eq!(client.receive().unwrap(), Value::Push(vec![bulk("invalidate"), keys]));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn caches_hear_of_every_change_also_on_a_deposed_leader() {
     let cluster = Cluster::ready(3, &[]);

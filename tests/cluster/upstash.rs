@@ -2,6 +2,7 @@
 
 use std::thread;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Http;
 use raftkv_test_support::process::events::{EventStream, OpenError};
 use raftkv_test_support::process::{Cluster, Node, Port, TIMEOUT, wait_until};
@@ -87,6 +88,7 @@ fn token_names_a_user_whose_permissions_apply() {
     assert_eq!(post(node, "default:any", "/upstash", &json!(["GET", "app:n"])).1["result"], "1");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn each_message_is_one_line_and_the_stream_ends_with_its_node() {
     let mut cluster = Cluster::start(3, &[]);
@@ -119,6 +121,7 @@ fn each_message_is_one_line_and_the_stream_ends_with_its_node() {
     assert_eq!(next(&mut plain), None);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn subscription_outlasts_the_demotion_of_a_node_with_a_sentinel_port() {
     let mut cluster = Cluster::stopped(3, &[]);

@@ -7,8 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::command_line::is_ci;
 use raftkv_test_support::parallel;
-use raftkv_test_support::random::sample;
 
 use crate::applications::Coverage;
 use crate::leases::Tally;
@@ -21,6 +21,8 @@ use crate::world::{Summary, World};
 
 /// The number of seeds that `cargo test` runs in CI.
 const SEEDS: u64 = 300;
+/// The number that it runs elsewhere.
+const QUICK_SEEDS: u64 = 20;
 /// Seeds that are multiples of this are run twice, to check determinism. Half of them are
 /// application runs.
 const TWICE: u64 = 50;
@@ -37,7 +39,7 @@ const TEST: &str = "cargo test --test simulation --";
 const USAGE: &str = "\
 usage: cargo test --test simulation -- [OPTIONS]
 
-  --seeds N             run N seeds (default 60, or 300 if CI is set)
+  --seeds N             run N seeds (default 20, or 300 if CI is set)
   --first N             start at seed N (default 1)
   --step N              run every Nth seed (default 1); a step of 100 keeps the kind of run
   --minutes N           run seeds for N minutes
@@ -90,7 +92,7 @@ struct Arguments {
 }
 
 fn arguments() -> Result<Option<Arguments>, String> {
-    let seeds = sample(SEEDS);
+    let seeds = if is_ci() { SEEDS } else { QUICK_SEEDS };
     let mut arguments = Arguments { first: 1, step: 1, seeds, ..Arguments::default() };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {

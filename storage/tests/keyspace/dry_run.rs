@@ -2,6 +2,7 @@
 
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
 use raftkv_storage::keyspace::{Reply, watch};
+use raftkv_test_support::needs;
 
 use crate::common::{batch, batch_of, shown};
 use crate::keyspace_support::{Db, Random, push, seed};
@@ -34,6 +35,7 @@ fn check(db: &mut Db, commands: &[Vec<Vec<u8>>]) -> bool {
 }
 
 /// Random reads and writes, alone and in batches, while time passes.
+#[needs("slow-tests")]
 #[test]
 fn dry_run_replies_match_apply() {
     let mut random = Random(seed());

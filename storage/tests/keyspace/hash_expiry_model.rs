@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::{DbIndex, Reply};
+use raftkv_test_support::needs;
 
 use crate::common::{bytes_of, restart, snapshot};
 use crate::hash_expiry::{hold_expiry, resume_expiry};
@@ -190,6 +191,7 @@ impl Model {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn fields_expire_as_in_the_model() {
     let replicas = [Db::upgraded(), Db::upgraded()];

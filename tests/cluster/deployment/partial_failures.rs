@@ -56,6 +56,7 @@ fn leader_that_followers_cannot_dial_gives_way() {
 }
 
 /// The polls keep their open connections, so only the forwarding stream shows the fault.
+#[needs("slow-tests")]
 #[test]
 fn leader_that_refuses_only_new_connections_gives_way() {
     let (cluster, relays) = slow_link::start(3, &[FORWARD, "--election-timeout-ms=1000"]);

@@ -110,6 +110,7 @@ fn hung_disk_refuses_only_the_reads_of_overdue_keys() {
     wait_until("the key expires", || node.resp().say("EXISTS login") == "0");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn read_sees_an_unacknowledged_write_of_another_connection_to_the_same_node() {
     let mut cluster = Cluster::stopped(3, &[FORWARD]);

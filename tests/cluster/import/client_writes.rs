@@ -58,7 +58,7 @@ fn full_resync_overwrites_no_client_even_with_replace() {
     }
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn libraries_that_clients_have_loaded_are_not_deleted_or_replaced() {
     let (cluster, _) = start_cluster(1, &[]);

@@ -71,7 +71,7 @@ fn source_shuts_down_without_waiting_for_the_importer() {
     wait_for("the last write", || number(&mut cluster.nodes[0].resp(), "last"));
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn switch_is_unsafe_beside_a_second_master_and_after_a_demotion() {
     let master = Server::start(SYSTEM, &[]);

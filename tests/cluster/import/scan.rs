@@ -47,7 +47,7 @@ fn scan_copies_every_type_from_each_server() {
     }
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn scan_follows_notifications_and_repairs_what_they_omit() {
     let flags = ["--notify-keyspace-events", "EA"];
@@ -77,7 +77,7 @@ fn scan_follows_notifications_and_repairs_what_they_omit() {
     assert_equal(server.resp(), node.resp(), "after the repair");
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn scan_needs_no_info_notifications_or_absolute_deadlines() {
     let forbidden = ["INFO", "HELLO", "PSUBSCRIBE", "PEXPIRETIME", "FUNCTION", "CLIENT"];

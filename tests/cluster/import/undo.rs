@@ -99,6 +99,7 @@ fn merge_of_a_long_list_loses_no_concurrent_push() {
     assert_eq!(words(run(node, &["LRANGE jobs 30 -1"])), pushed.join(" "));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn undo_shows_the_flush_and_then_brings_back_only_its_database() {
     let dir = tempfile::tempdir().unwrap();
@@ -141,6 +142,7 @@ fn earlier_flush_is_chosen_by_index_or_by_database() {
     assert_eq!(run(node, &["SELECT 1", "DBSIZE"]), Value::Integer(0));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn undo_finishes_although_a_client_flushes_its_cache() {
     let dir = tempfile::tempdir().unwrap();
@@ -202,6 +204,7 @@ fn repeated_undo_queues_no_job_that_has_run() {
     assert_eq!(jobs(), "a b");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn undo_skips_the_keys_that_other_patterns_have_brought_back() {
     let dir = tempfile::tempdir().unwrap();

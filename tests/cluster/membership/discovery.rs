@@ -77,6 +77,7 @@ fn cluster_commands_sentinel_redirects_and_pubsub_follow_the_members() {
     cluster.nodes[1..].iter().for_each(|node| assert_delivers(node, &mut subscriber));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn replica_that_cannot_serve_reads_is_not_offered() {
     let mut cluster = Cluster::stopped(1, &[]);
@@ -136,6 +137,7 @@ fn fenced_node_names_no_master_and_sends_its_clients_away() {
     assert_eq!(target, cluster.nodes[1].resp);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn fenced_forwarding_node_is_no_master_and_closes_http_connections() {
     let (cluster, _) = fenced_while_serving(&[FORWARD]);

@@ -177,6 +177,7 @@ fn wiped_sole_founder_with_its_own_address_in_join_recovers() {
     assert_eq!(cluster.nodes[0].read("key"), "kept");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn both_lists_together_found_a_cluster() {
     let mut cluster = nodes(4);

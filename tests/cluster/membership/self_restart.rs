@@ -71,6 +71,7 @@ fn self_restart_outlasts_sighup() {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn stop_signal_during_a_self_restart_ends_the_node_cleanly() {
     let mut cluster = two_voters(|_| {});

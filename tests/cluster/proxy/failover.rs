@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{
@@ -142,6 +143,7 @@ fn sigterm_finishes_the_requests_in_flight() {
     assert_eq!(node.say("LLEN jobs"), "1");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn paused_proxy_keeps_its_clients_and_gets_no_job_for_a_worker_that_has_left() {
     let cluster = Cluster::ready(1, &[]);

@@ -84,6 +84,7 @@ fn rdb_file_is_routed_by_slot_and_redis_loads_the_export() {
     assert!(fs::read(&path).unwrap() == exported);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn aof_is_split_and_resumes_after_a_step_that_one_shard_refused() {
     let sharded = Sharded::ready(2, 1, &[]);

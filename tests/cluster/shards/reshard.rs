@@ -281,6 +281,7 @@ fn replacement_from_before_the_resharding_fences_the_new_deployment() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn new_deployment_fences_the_clusters_that_its_source_had_replaced() {
     let (mut lost, new) = (Sharded::ready(1, 1, &[]), Sharded::ready(2, 1, &[]));
@@ -343,6 +344,7 @@ fn scheduled_backup_follows_the_switch_even_after_a_restart() {
     assert_eq!(wait_for_backups(2), newest, "a restart has repeated the backup");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn runbook_runs_as_written() {
     let page =

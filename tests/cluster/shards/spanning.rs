@@ -93,6 +93,7 @@ fn shard_catches_up_with_users_and_then_works_without_shard_0() {
     sharded.all.nodes.iter().for_each(|node| assert_eq!(node.say("AUTH app other"), "OK"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn node_with_a_password_flag_is_not_opened_by_shard_0() {
     let mut sharded = Sharded::stopped(2, 1, &[]);
@@ -154,6 +155,7 @@ fn empty_replacement_gets_the_users_while_shard_0_is_down() {
     assert_says(&b.say("AUTH app pw"), "WRONGPASS");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restoring_shard_0_restores_the_users_of_open_sessions() {
     let mut sharded = Sharded::ready(2, 1, &[]);
@@ -201,6 +203,7 @@ fn only_publish_reaches_other_shards_and_a_stalled_one_delays_nothing() {
     assert_receives(&mut remote, large);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn failover_and_log_replay_repeat_no_message() {
     let mut sharded = Sharded::ready(2, 3, &[DEFAULT_TIMEOUT]);

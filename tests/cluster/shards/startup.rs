@@ -116,6 +116,7 @@ fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
     assert_eq!(new.say(&format!("SET {key} 2")), "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn new_owner_stops_the_old_group_while_the_other_shards_are_down() {
     new_owner_stops_the_old_group(&program());
@@ -148,6 +149,7 @@ fn new_owner_stops_the_old_group(first_program: &str) {
     assert_eq!(new.say(&format!("SET {key} 2")), "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn old_groups_stop_after_every_shard_was_replaced() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
@@ -170,6 +172,7 @@ fn old_groups_stop_after_every_shard_was_replaced() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restore_of_all_shards_stops_a_replacement_that_began_after_the_backup() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
@@ -370,6 +373,7 @@ fn recovered_replacement_asks_the_live_shards_before_it_believes_a_copy() {
     assert_eq!(sharded.resp(1).say(&format!("SET {key} 1")), "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn rehearsed_replacement_at_a_live_address_displaces_no_owner() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, http, http_get};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
@@ -64,6 +65,7 @@ fn status_and_upgrade_cover_all_shards_and_fail_while_one_is_down() {
     assert_eq!(group()["members"][0]["resp"], sharded.all.nodes[0].address(Port::Resp).to_string());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn membership_commands_act_on_the_named_shard_whatever_the_endpoint() {
     let sharded = Sharded::ready(2, 2, &[]);
@@ -125,6 +127,7 @@ fn dev_runs_shards_with_tls_and_a_password_and_refuses_another_layout() {
     assert!(!dir.path().join("data/C").exists());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn dev_data_becomes_sharded_only_through_a_restore() {
     let (_permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());

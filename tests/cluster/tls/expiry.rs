@@ -20,7 +20,7 @@ fn wait_for_days_left(pki: &Pki, node: &Node, days: f64) {
     });
 }
 
-#[needs("openssl")]
+#[needs("openssl", "slow-tests")]
 #[test]
 fn metric_and_warning_follow_the_earliest_certificate_through_reloads() {
     let pki = Pki::new("A");

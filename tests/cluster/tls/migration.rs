@@ -1,11 +1,13 @@
 //! Moving a running plaintext cluster to TLS, one node at a time.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, FORWARD};
 
 use super::{Pki, write};
 
 const MIXED: &str = "--tls-mode=mixed";
 
+#[needs("slow-tests")]
 #[test]
 fn cluster_moves_to_tls_without_losing_its_quorum() {
     let pki = Pki::new("A B");

@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Resp};
 use raftkv_test_support::process::{
     Cluster, FORWARD, Node, Port, TIMEOUT, assert_says, wait_until,
@@ -21,6 +22,7 @@ fn assert_holds_writes(node: &Node) {
     assert_eq!(node.say("GET k"), "before");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn pause_holds_the_writes_of_every_node_also_after_a_restart() {
     let mut cluster = Cluster::ready(3, &[FORWARD]);

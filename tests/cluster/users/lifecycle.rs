@@ -24,6 +24,7 @@ fn assert_nowhere(secret: &str, dir: &Path) {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_changed_password_outlives_restarts_with_the_old_flag() {
     // A restarted node waits three election timeouts for the current users, then uses its own.

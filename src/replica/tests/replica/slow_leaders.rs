@@ -6,6 +6,7 @@ use raftkv_replica::{Input, Sample, Settings};
 use raftkv_storage::health::Problem;
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::{Cluster, node};
+use raftkv_test_support::needs;
 use raftkv_test_support::random::Random;
 
 /// The measurements of one node. Its links add `network_us` to each round trip.
@@ -157,6 +158,7 @@ fn link_that_turns_slow_under_a_steady_load_causes_a_prompt_hand_over() {
     assert_ne!(run(&mut cluster, [Speed { sent_bytes_per_s, ..FAR }, FAST, FAST], 10), node("A"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn fault_that_comes_and_goes_moves_leadership_once_if_it_prevails() {
     for slow in [SLOW_DISK, FAR] {
@@ -193,6 +195,7 @@ fn old_slow_syncs_of_an_idle_leader_do_not_move_leadership() {
     assert!(cluster.alarms(node("A")).is_empty());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn equal_disks_with_uneven_syncs_raise_no_alarm_in_a_nearly_idle_cluster() {
     let (mut cluster, mut random) = (led_by_a(false), Random::for_part(1, "uneven syncs"));

@@ -1,6 +1,7 @@
 //! Tests of the sequence against a `Vec`, and of the isolation of its clones.
 
 use proptest::prelude::*;
+use raftkv_test_support::needs;
 
 use super::*;
 
@@ -70,6 +71,7 @@ fn check(sequence: &Sequence) {
 }
 
 proptest! {
+    #[needs("slow-tests")]
     #[test]
     fn sequence_matches_a_vec(steps in prop::collection::vec(step(), 1..120)) {
         let mut sequence = Sequence::default();
@@ -137,6 +139,7 @@ proptest! {
         }
     }
 
+    #[needs("slow-tests")]
     #[test]
     fn search_finds_sorted_entries(numbers in prop::collection::btree_set(0u32..100_000, 0..2000)) {
         let mut sequence = Sequence::default();

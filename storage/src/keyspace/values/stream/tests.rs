@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use raftkv_test_support::needs;
 
 use super::Stream;
 use super::group::{Delivery, Group, NEVER_ACTIVE};
@@ -187,6 +188,7 @@ proptest! {
 }
 
 /// Delivers and acknowledges many entries one by one. At linear cost each, it would not finish.
+#[needs("slow-tests")]
 #[test]
 fn acknowledging_does_not_take_linear_time() {
     let mut group = Group::default();
