@@ -55,7 +55,8 @@ fn gate_jobs_have_budgets_and_full_jobs_guard_paths_that_exist() {
         if limit_minutes > LIMIT_MINUTES_MAX {
             findings.push(format!("{name} may not fit in a part of the full tier; divide it"));
         }
-        let missing = guards.iter().filter(|path| !root().join(path).exists());
+        let missing =
+            guards.iter().filter(|path| !root().join(path.trim_start_matches(":!")).exists());
         findings.extend(missing.map(|path| format!("{name} guards {path}, which does not exist")));
     }
     assert_none(findings);
@@ -119,7 +120,7 @@ first f main - 1 build echo first >>target/ran
   guards: a
 second f main - 1 -    echo second >>target/ran && test ! -e target/broken
   guards: b
-  guards: c
+  guards: c :!c/skipped
 ";
 
 #[needs("git", "flock", "pkill")]
@@ -144,12 +145,13 @@ fn full_tier_repeats_only_the_jobs_that_have_not_passed_with_these_files() {
 #[test]
 fn changed_runs_the_jobs_that_guard_an_edited_new_or_deleted_file() {
     let checkout = Checkout::new(TABLE);
-    checkout.expect("changed HEAD", 0, "");
+    checkout.write("c/skipped", "");
+    assert_says(&checkout.expect("changed HEAD", 0, ""), "guards no changed file");
     checkout.write("c/new", "");
     checkout.expect("changed HEAD", 0, "second");
     checkout.commit();
     fs::remove_file(checkout.0.path().join("a/file")).unwrap();
-    assert_eq!(checkout.expect("--list changed HEAD~", 0, ""), "build\nfirst\nsecond\n");
+    assert_eq!(checkout.expect("changed HEAD~ --list", 0, ""), "build\nfirst\nsecond\n");
     checkout.expect("changed HEAD", 0, "build first");
     assert_says(&checkout.expect("changed nothing", 2, ""), "'nothing' is not a commit");
 }
