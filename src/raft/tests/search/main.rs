@@ -1,9 +1,9 @@
 //! Exhaustive search of the real `Raft`, within bounds (`docs/internals/testing.md`).
 //!
 //! ```text
-//! cargo test --test search -- --nocapture                        the small bounds
-//! cargo test --test search -- --nocapture --ignored              the large bounds
-//! SEARCH=reads BOUND=7 cargo test --test search -- --nocapture   one search, with another bound
+//! cargo test --test search -- --nocapture --include-ignored small   the small bounds
+//! cargo test --test search -- --nocapture --include-ignored large   the large bounds
+//! SEARCH=reads BOUND=7 cargo test --test search -- ...              one search, with another bound
 //! ```
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]

@@ -25,7 +25,7 @@ const AFTER_PAUSE: Duration = Duration::from_secs(1);
 const ROUND_MIN: Duration = Duration::from_secs(3);
 /// The time without progress that fails the test. Lettuce can wait 60 s for a dead Sentinel.
 const STALL_MAX: Duration = Duration::from_secs(90);
-/// Spring needs more than a minute to start while other jobs of the gate load the machine.
+/// Spring needs more than a minute to start while other jobs of `.ci/run` load the machine.
 const START_MAX: Duration = Duration::from_secs(300);
 /// The number of violations that a failure lists.
 const VIOLATIONS_SHOWN: usize = 20;
