@@ -193,6 +193,7 @@ fn shards_are_added_up() {
     assert_eq!(activity["memory"]["databases"][0]["keys"], 2, "{activity}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn user_sees_only_what_its_permissions_reveal() {
     let cluster = Cluster::ready(1, &[]);

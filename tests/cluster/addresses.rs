@@ -71,6 +71,7 @@ fn founders_move_one_at_a_time_or_all_at_once() {
     assert_settled(&cluster);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn lone_node_moves_and_a_moved_learner_stays_a_learner() {
     let mut cluster = grown(&[]);

@@ -1,5 +1,6 @@
 //! Redis' administrative commands: SAVE, BGSAVE, LASTSAVE, FAILOVER and SHUTDOWN.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, FORWARD, assert_says, wait_for, wait_until};
 
 #[test]
@@ -76,6 +77,7 @@ fn failover_works_through_a_forwarding_follower() {
     assert_ne!(cluster.leader(), leader);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn shutdown_of_the_leader_transfers_leadership_and_exits_cleanly() {
     let mut cluster = Cluster::start(3, &[]);

@@ -31,6 +31,7 @@ fn run(client: &mut Resp, commands: &str) -> Value {
     commands.split(';').map(call).collect::<Vec<_>>().pop().unwrap()
 }
 
+#[needs("slow-tests")]
 #[test]
 fn destructive_commands_are_logged_with_user_and_index_however_they_arrive() {
     let cluster = Cluster::ready(3, &[FORWARD]);

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, Port, assert_says, cli, free_port, program, refusal, wait_for,
@@ -89,6 +90,7 @@ fn a_node_with_the_data_of_another_cluster_is_refused_and_ends() {
     assert_eq!(commands(), before, "the log of the other cluster is as it was");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_node_that_has_lost_its_log_does_not_come_back() {
     let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes", "65536"]);

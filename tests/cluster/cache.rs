@@ -97,6 +97,7 @@ fn eviction_reaches_subscribers_tracking_clients_and_watchers_of_a_follower() {
     assert_eq!([&change["event"], &change["key"]], ["delete", "c:page"]);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn latest_change_by_flags_or_config_set_wins() {
     let mut cluster = Cluster::start(3, &[PREFIX, "--cache-databases=1 2", DEFAULT_TIMEOUT]);

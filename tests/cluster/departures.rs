@@ -121,6 +121,7 @@ fn pipeline_before_a_half_close_runs_behind_its_own_long_script() {
 }
 
 /// Redisson goes on using the former leader until it next asks Sentinel, and its locks are scripts.
+#[needs("slow-tests")]
 #[test]
 fn former_leader_in_redirect_mode_holds_the_scripts_of_sentinel_clients() {
     let mut cluster = Cluster::stopped(3, &[]);

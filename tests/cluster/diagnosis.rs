@@ -133,6 +133,7 @@ fn client_list_filters_the_clients_of_every_node() {
     assert_eq!(String::from_utf8(list).unwrap().matches("name=on-").count(), 1);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn redirect_mode_covers_one_node_except_through_the_proxy() {
     let cluster = Cluster::ready(3, &[]);
@@ -158,6 +159,7 @@ fn redirect_mode_covers_one_node_except_through_the_proxy() {
     read_until(&mut whole, "after");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn monitors_show_each_command_once_across_a_change_of_leader() {
     let cluster = Cluster::ready(3, &[FORWARD]);

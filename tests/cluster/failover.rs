@@ -30,6 +30,7 @@ fn a_killed_leader_loses_no_acknowledged_write() {
     cluster.assert_converged();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_restart_of_all_loses_no_acknowledged_write() {
     let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes", "65536", DEFAULT_TIMEOUT]);
@@ -216,6 +217,7 @@ fn serves_no_stale_read(mode: &str) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn followers_and_both_frontends_agree_on_who_leads() {
     let cluster = Cluster::start(3, &[]);
@@ -306,6 +308,7 @@ fn master(slots: &Value) -> Option<&Value> {
 
 /// redis-py may take a follower that it is shown for the one to ask where the keys of a command
 /// are. If that one is dead it asks no other.
+#[needs("slow-tests")]
 #[test]
 fn a_new_leader_is_not_shown_with_the_one_that_died() {
     let mut cluster = Cluster::ready(3, &[]);
@@ -344,6 +347,7 @@ async fn slander(node: &Node, from: &Node) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn who_led_once_has_no_say_in_who_is_dead() {
     let mut cluster = Cluster::ready(3, &[]);
@@ -427,6 +431,7 @@ fn a_cluster_without_a_majority_says_so_and_recovers() {
     assert!([leader, a].contains(&back));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_key_that_has_expired_stays_dead_across_leaders() {
     let mut cluster = Cluster::ready(3, &[]);

@@ -7,6 +7,7 @@ use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, Node, wait_for};
 use rustix::process::Signal;
 
+#[needs("slow-tests")]
 #[test]
 fn a_follower_that_was_away_catches_up_by_the_log() {
     let mut cluster = Cluster::ready(3, &[]);
@@ -160,6 +161,7 @@ fn clients_wait_for_what_is_pushed() {
 }
 
 /// A leader that is about to stop tells those who wait that nothing was taken, and where to go on.
+#[needs("slow-tests")]
 #[test]
 fn a_leader_that_stops_ends_what_waits() {
     let mut cluster = Cluster::ready(3, &[]);
@@ -208,6 +210,7 @@ fn after_readonly_followers_answer_with_what_was_written_last() {
 }
 
 /// Many clients look for the leader only when they are told to.
+#[needs("slow-tests")]
 #[test]
 fn a_leader_that_stops_takes_its_time_to_say_who_leads() {
     let mut cluster = Cluster::start(3, &[]);

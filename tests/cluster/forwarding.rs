@@ -176,6 +176,7 @@ fn blocked_clients_keep_waiting_in_order_across_a_kill() {
     check(client, "LRANGE q 0 -1 -> [c]");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn follower_serves_every_kind_of_request() {
     let cluster = start(&[]);
@@ -331,6 +332,7 @@ fn connections_close_at_the_deadline_without_a_quorum() {
     check(&mut cluster.nodes[FORWARDER].resp(), "INCR unsent -> 1");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn running_script_delays_neither_script_kill_nor_shutdown() {
     let mut cluster = start(&["--script-time-limit-ms=3600000"]);

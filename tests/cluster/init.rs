@@ -360,6 +360,7 @@ fn check_warns_of_an_address_that_the_certificate_lacks() {
     assert_eq!(["127.0.0.2", "127.0.0.3", "a.example.com"].map(warns), [true, false, false]);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn proxy_runs_from_its_file_and_gets_a_certificate_once_the_nodes_require_one() {
     let (mut site, port) = (Site::running("A"), port_range());
@@ -388,6 +389,7 @@ fn proxy_runs_from_its_file_and_gets_a_certificate_once_the_nodes_require_one() 
     assert_eq!(count(&site), Value::Integer(2));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn files_for_servers_fit_the_package_and_are_valid_from_any_directory() {
     let site = Site::new();

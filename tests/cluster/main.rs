@@ -9,7 +9,7 @@
 //!
 //! | Duration | Attribute | Runs in |
 //! |---|---|---|
-//! | Up to about 5 s | None | `cargo test` and the gate |
+//! | Up to about 4 s | None | `cargo test` and the gate |
 //! | Up to about 20 s, and any test of stored data | `#[needs("slow-tests")]` | The gate |
 //! | Longer | `#[ignore = "long"]` | `.ci/run heavy`, with the heavy tests |
 

@@ -35,6 +35,7 @@ fn assert_time_is_right(cluster: &Cluster) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn fast_clock_on_the_leader_expires_no_lock_and_is_reported() {
     let (cluster, shim) = with_clocks(3);

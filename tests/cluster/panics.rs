@@ -166,6 +166,7 @@ fn operator_with_a_password_skips_an_entry_that_a_lost_leader_may_have_answered(
     wait_for("a read", || (client.say("EXISTS kept panic:changed") == "1").then_some(()));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn read_that_aborts_its_node_gets_an_error_when_the_proxy_repeats_it() {
     let mut cluster = planted(3, &[]);

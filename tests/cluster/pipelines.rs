@@ -213,6 +213,7 @@ fn watch_at_the_end_of_a_pipeline_sees_later_writes() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn pipelined_transaction_is_aborted_by_a_write_after_its_watch() {
     let cluster = start();
@@ -256,6 +257,7 @@ fn client_info_shows_the_state_at_its_place_in_the_pipeline() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn permission_that_is_revoked_during_wait_applies_to_the_next_command() {
     let mut cluster = start();

@@ -1,5 +1,6 @@
 //! Pub/sub and keyspace notifications across nodes, through a failover and a restart.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, Permit, wait_until};
 
@@ -88,6 +89,7 @@ fn subscriber_counts_of_a_hung_node_expire_and_return() {
 }
 
 /// The leader is paused, so both commands reach the follower before either can complete.
+#[needs("slow-tests")]
 #[test]
 fn message_does_not_overtake_an_unconfirmed_subscription_on_a_follower() {
     let cluster = Cluster::ready(3, &["--routing=forward"]);

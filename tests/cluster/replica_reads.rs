@@ -1,5 +1,6 @@
 //! In redirect mode a follower answers the reads that a Redis replica answers.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, wait_until};
 
@@ -42,6 +43,7 @@ fn assert_serves_reads(cluster: &Cluster, replica: &mut Resp, is_readonly: bool)
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn follower_serves_every_kind_of_read_after_readonly() {
     let cluster = Cluster::ready(3, &[]);

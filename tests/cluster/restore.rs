@@ -204,6 +204,7 @@ fn restore_needs_a_majority_of_the_last_voters_whatever_the_flags_list() {
     wait_until("the file's deletion", || !cluster.nodes[0].data_dir.join("PEERS").exists());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restored_node_with_join_does_not_serve_alone() {
     let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(2, &[DEFAULT_TIMEOUT]));
@@ -328,6 +329,7 @@ fn restored_cluster_fences_from_any_member_at_any_address() {
     assert_superseded(&mut old.nodes);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn later_of_two_fencing_restores_stops_the_other_that_the_old_node_names() {
     let old = Cluster::ready(1, &[]);

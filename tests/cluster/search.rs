@@ -41,6 +41,7 @@ fn index_is_built_on_every_node_and_survives_a_failover_and_a_restart() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn user_behind_a_follower_reaches_only_indexes_within_its_keys() {
     let cluster = Cluster::ready(3, &[FORWARD]);
@@ -84,6 +85,7 @@ fn page(reply: &Value) -> (usize, i64) {
     (items.len() - 1, *id)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn cursor_belongs_to_its_user_and_its_node() {
     const USER: &str = "ACL SETUSER app on >p resetkeys ~doc* +@search";

@@ -28,6 +28,7 @@ fn bulk(text: impl ToString) -> Value {
     Value::Bulk(text.to_string().into_bytes())
 }
 
+#[needs("slow-tests")]
 #[test]
 fn sentinels_know_each_other_and_announce_the_next_leader() {
     let (mut cluster, ports) = start(&[FORWARD]);
@@ -82,6 +83,7 @@ fn ask_first_sentinel(ports: &[u16]) -> Option<u16> {
     })
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restarted_sentinel_takes_no_client_until_it_can_name_the_master() {
     let (mut cluster, ports) = start(&[FORWARD, DEFAULT_TIMEOUT]);

@@ -107,6 +107,7 @@ fn shows(value: &Value, text: &str) -> bool {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn invalidation_precedes_what_a_waiting_client_gets_from_a_later_write() {
     let cluster = Cluster::ready(3, &[FORWARD]);

@@ -6,6 +6,7 @@ use raftkv_frontends::ClusterStatus;
 use raftkv_frontends::verdict::{Cause, Verdict};
 use raftkv_storage::health::Problem;
 use raftkv_storage::members::Seconds;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, End, Node, Port, assert_says, wait_for,
@@ -160,6 +161,7 @@ fn next_step_follows_the_detail_and_the_answers_of_other_clusters() {
     assert_says(&causes[1].next_command(), "lower its --priority");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn status_through_a_node_that_is_cut_off_blames_that_node() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);

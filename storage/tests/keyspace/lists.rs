@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use proptest::prelude::*;
 use raftkv_storage::keyspace::Keyspace;
+use raftkv_test_support::needs;
 use raftkv_test_support::test_each;
 
 use crate::common::{restart, script, snapshot};
@@ -260,6 +261,7 @@ proptest! {
         failure_persistence: None, cases: 64, ..ProptestConfig::default()
     })]
 
+    #[needs("slow-tests")]
     #[test]
     fn large_list_matches_a_model(steps in proptest::collection::vec(any_step(), 1..12)) {
         let (mut db, mut model) = (Db::new(), VecDeque::new());

@@ -43,6 +43,7 @@ fn slow_voter_elects_a_leader_and_does_not_count_as_hung() {
     assert!(!log.contains("the disk hangs"), "{log}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn leader_that_followers_cannot_dial_gives_way() {
     let (cluster, relays) = slow_link::start(3, &[FORWARD, DEFAULT_TIMEOUT]);

@@ -24,7 +24,7 @@ fn source_with_cache() -> Server {
     server
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn source_that_evicts_gets_one_warning() {
     let ((cluster, _), server) = (start_cluster(1, &[]), Server::start(SYSTEM, &[]));

@@ -182,7 +182,7 @@ fn follow_stops_at_a_write_that_the_cluster_cannot_hold() {
     assert_equal(server.resp(), node.resp(), "after the correction");
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn failed_downloads_are_retried_with_a_backoff() {
     let server = Server::start(SYSTEM, &["--repl-diskless-sync", "no"]);
@@ -217,7 +217,7 @@ fn snapshot_that_cannot_be_stored_is_not_requested_again() {
     }
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn source_needs_its_password_and_certificates() {
     let cluster = Cluster::start(1, &[]);

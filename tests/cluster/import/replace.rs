@@ -133,7 +133,7 @@ fn unrecognised_source_is_not_verified_until_all_imports_are_replaced() {
     assert_equal(server.resp(), node.resp(), "after all imports were replaced");
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn interrupted_load_remembers_that_stale_keys_remain() {
     let server = Server::start(SYSTEM, &[]);

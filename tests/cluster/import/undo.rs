@@ -338,6 +338,7 @@ fn flush_folders(dir: &Path) -> Vec<PathBuf> {
     folders
 }
 
+#[needs("slow-tests")]
 #[test]
 fn repeated_undo_adds_only_the_shard_whose_backup_was_out_of_reach() {
     for missing in [0, 1] {

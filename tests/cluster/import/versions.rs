@@ -217,7 +217,7 @@ fn values_that_change_between_pages_are_copied() {
     assert_equal(server.resp(), node.resp(), "after the changes");
 }
 
-#[needs("redis-7.0")]
+#[needs("redis-7.0", "slow-tests")]
 #[test]
 fn only_values_with_many_or_large_elements_are_read_alone() {
     let server = Server::start(SYSTEM, &[]);

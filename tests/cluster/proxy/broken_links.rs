@@ -4,6 +4,7 @@ use std::io::Read;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread::{scope, spawn};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::encode;
 use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{Cluster, Port};
@@ -101,6 +102,7 @@ fn replies_are_those_of_a_direct_connection() {
     assert!(proxy.metric("resumed_total") >= 10);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn subscriber_gets_every_message_once_and_in_order() {
     const MESSAGES: usize = 600;

@@ -166,6 +166,7 @@ fn other_databases_and_search_indexes_are_refused_by_name() {
     assert_refused(backup, 1, &["--shards=2", "--shard=2"], "--shard from 0 to 1");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn incomplete_mixed_or_corrupt_set_is_refused_before_any_write() {
     let mut old = Sharded::ready(2, 1, &[]);

@@ -71,6 +71,7 @@ fn groups_with_different_counts_serve_only_once_corrected() {
     assert_eq!(sharded.resp(1).say(&format!("SET {} 1", sharded.key(1))), "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn data_is_never_served_with_other_slots() {
     let mut sharded = Sharded::ready(2, 1, &[]);
@@ -325,6 +326,7 @@ fn recover(node: &Node) {
     cli(&["recover", "--yes", "--data-dir", node.data_dir.to_str().unwrap()]).unwrap();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn recovered_shards_list_a_shard_that_is_down() {
     let mut sharded = Sharded::ready(3, 1, &[DEFAULT_TIMEOUT]);
@@ -354,6 +356,7 @@ fn recovered_replacement_finds_a_shard_whose_listed_address_is_outdated() {
     wait_until("a write", || b.say(&format!("SET {key} 1")) == "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn recovered_replacement_asks_the_live_shards_before_it_believes_a_copy() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);

@@ -104,6 +104,7 @@ fn console_knows_its_shard_and_edits_no_foreign_key() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn dev_runs_shards_with_tls_and_a_password_and_refuses_another_layout() {
     let (_permit, dir, port) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());

@@ -42,6 +42,7 @@ fn pause_holds_the_writes_of_every_node_also_after_a_restart() {
     assert_eq!(admin.say("SET k again"), "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn kill_and_unblock_through_the_proxy_reach_every_node() {
     let cluster = Cluster::ready(2, &[]);

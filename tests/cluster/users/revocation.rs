@@ -56,6 +56,7 @@ fn an_acknowledged_change_is_in_force_on_every_node() {
     converse(&mut earlier, "GET k => v\n CONFIG GET requirepass => [requirepass (redacted)]");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_follower_that_has_missed_a_deletion_does_nothing_for_that_user() {
     let cluster = Cluster::ready(3, &[FORWARD]);

@@ -192,6 +192,7 @@ fn last_node_without_users_obeys_shutdown() {
     assert!(cluster.nodes[0].end().success());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn follower_with_a_slow_disk_admits_only_the_current_password() {
     let mut cluster = Cluster::stopped(3, &[FORWARD]);

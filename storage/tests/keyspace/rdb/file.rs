@@ -4,6 +4,7 @@ use std::io::{BufReader, Read};
 
 use raftkv_storage::keyspace::rdb_file::{FileReader, Limits, PartError, Record};
 use raftkv_storage::keyspace::{DbIndex, Reply};
+use raftkv_test_support::needs;
 
 use super::import;
 use super::samples::{self, DEADLINE, bytes, redis_file};
@@ -171,6 +172,7 @@ fn oversized_values_are_listed_and_skipped() {
     assert_eq!(checked, Err(PartError::Oversized { what: "a string", bytes: 100, limit: 99 }));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn truncation_and_corruption_at_every_offset_are_refused() {
     let (file, mut random) = (redis_file(), Random(seed()));

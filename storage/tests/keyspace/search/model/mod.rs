@@ -278,6 +278,7 @@ fn run(is_json: bool) {
     assert!(!compared.contains(&0), "complete and incomplete indexes: {compared:?}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn searches_of_hashes_agree_with_a_scan() {
     run(false);
